@@ -138,7 +138,7 @@ impl Agent {
         Drivers::new(DriverHost::new(DataDir::new("/"), environment, nix, guests)).names()
     }
 
-    /// Returns the address of its API.
+    /// Returns the listen address of the agent API.
     pub const fn api(&self) -> SocketAddr {
         self.api
     }

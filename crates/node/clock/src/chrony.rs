@@ -31,7 +31,7 @@ const LOCAL_REFERENCES: [[u8; 4]; 2] = [[127, 127, 1, 1], *b"MANU"];
 /// The state of chrony.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Reading {
-    /// Its estimate; `None` if it has not synchronised yet.
+    /// Chrony's estimate of the clock error; `None` until it has synchronised.
     pub(crate) tracking: Option<Tracking>,
     /// True if the selected source was recently reachable.
     pub(crate) has_source: bool,
@@ -46,9 +46,9 @@ pub(crate) struct Tracking {
     pub(crate) source: String,
     /// The clock offset; positive if the clock is ahead.
     pub(crate) offset: f64,
-    /// The error of that estimate: the root dispersion and half of the root delay (RFC 5905, section 4).
+    /// The root distance: the root dispersion plus half the root delay (RFC 5905, section 4).
     pub(crate) distance: f64,
-    /// A value that changes with each update.
+    /// An opaque value that changes each time chrony updates the clock.
     pub(crate) update: [u8; 12],
     /// The time between the last two updates.
     pub(crate) interval: f64,

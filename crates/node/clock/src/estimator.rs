@@ -15,9 +15,9 @@ use crate::chrony::{Reading, Tracking};
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the last estimate stays valid while chrony restarts.
 const RESTART_GRACE: Duration = Duration::from_secs(30);
-/// The minimum time for which a clock must be better before its grade improves.
+/// The time for which the clock's error bound must stay lower before a better accuracy grade is reported.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
-/// The updates after which chrony has taken a step into account. Its first one may still be from earlier samples.
+/// The number of chrony updates after which a clock step is accounted for. The first may still use earlier samples.
 const UPDATES_AFTER_STEP: u8 = 2;
 
 /// A paired reading of the wall clock and the monotonic clock.
@@ -48,9 +48,9 @@ pub(crate) struct Estimator {
     last: Option<(Tracking, Duration)>,
     /// The sum of the steps that chrony may not know of, and the number of its updates that are still awaited.
     steps: (Duration, u8),
-    /// The grades observed since a bound became available, each with the time it was last seen.
+    /// The accuracy grades (rounded error bounds) observed so far, each with the time it was last seen.
     grades: BTreeMap<Nanos, ClockReading>,
-    /// The time since which the clock has been continuously graded.
+    /// The time since which the clock has continuously had an accuracy grade (a rounded error bound).
     graded_since: Option<Duration>,
 }
 

@@ -25,7 +25,7 @@ pub struct ClockConfig {
     pub chrony: SocketAddr,
     /// The socket of chrony's `SOCK` reference clock, which gets the GNSS receiver's time.
     pub socket: PathBuf,
-    /// The file in which the bound is published for ClockBound's clients.
+    /// The shared memory file in which the clock error bound is published for ClockBound clients.
     pub segment: PathBuf,
 }
 

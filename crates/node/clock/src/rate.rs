@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use icefield_api::ServerTime;
 
-/// The difference that raises the alarm: a quarter of what leases allow.
+/// The relative clock drift that raises the alarm: a quarter of what leases tolerate.
 const ALARM_THRESHOLD: f64 = 0.005;
 /// The shortest time over which rates are compared.
 const MIN_WINDOW: Duration = Duration::from_secs(5);

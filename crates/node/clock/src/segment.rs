@@ -19,10 +19,10 @@ pub const SEGMENT_PATH: &str = "/var/run/clockbound/shm0";
 const MAGIC: [u32; 2] = [0x414d_5a4e, 0x4342_0200];
 const VERSION: u16 = 2;
 const SIZE: u32 = 80;
-/// The offsets of the generation and of the bound.
+/// The byte offsets of the sequence counter and of the clock error bound in the segment.
 const GENERATION: u64 = 14;
 const BODY: u64 = 16;
-/// The time after which readers no longer trust a bound that was not renewed.
+/// The TTL of a published clock error bound.
 const VALIDITY: Duration = Duration::from_secs(30);
 
 /// The exclusive writer of a ClockBound shared memory segment.

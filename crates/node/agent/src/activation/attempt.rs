@@ -33,7 +33,7 @@ pub(super) struct Attempt {
     pub(super) tries: u32,
     /// The deadline for confirming the system, and later for completing the rollback.
     deadline: Option<Deadline>,
-    /// The time at which the confirmation began.
+    /// The uptime at which the node began to health-check the newly activated system.
     pub(super) since: Uptime,
     /// The reason why the attempt failed or rolled back.
     pub(super) reason: String,
@@ -43,11 +43,11 @@ pub(super) struct Attempt {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PreviousSystem {
     pub(super) system: StorePath,
-    /// Its generation number in the profile, if it was there.
+    /// The system's generation number in the Nix profile, if the profile had it.
     pub(super) number: Option<u64>,
 }
 
-/// The state of the machine.
+/// The machine's NixOS systems (profile, running and booted) and its healthy replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct MachineState {
     /// The system that the profile points to.
@@ -62,7 +62,7 @@ pub(super) struct MachineState {
     pub(super) healthy: BTreeSet<ReplicaId>,
 }
 
-/// A change to the machine.
+/// An action that a NixOS activation executes on the host, such as fetching, switching or rebooting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MachineChange {
     Fetch(StorePath),

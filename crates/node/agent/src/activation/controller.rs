@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time between two attempts to restore the running system.
 const DRIFT_CORRECTION_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The input of an activation.
+/// The desired system and the replica health that the NixOS activation controller reconciles against.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ActivationInput {
     /// The node's generation.
@@ -53,7 +53,7 @@ pub struct Activation {
     attempt: Option<Attempt>,
     /// The last persisted state of the attempt.
     saved: Option<Attempt>,
-    /// The step and try whose action was last executed. The activation is waiting for it to take effect.
+    /// The activation step and retry number that were last executed and have yet to take effect.
     executed: Option<(Step, u32)>,
     /// The time since which the node has been healthy.
     healthy_since: Option<Uptime>,
@@ -212,7 +212,7 @@ impl Activation {
         }
     }
 
-    /// Executes a change. Returns false if the sender of `input` is gone.
+    /// Executes an activation action on the host. Returns false if the `input` channel has closed.
     #[tracing::instrument(name = "activation", skip_all, fields(step = ?step))]
     async fn execute(
         &mut self,

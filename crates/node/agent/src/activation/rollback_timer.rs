@@ -20,7 +20,7 @@ impl RollbackTimer {
         Self { request: data.join("rollback") }
     }
 
-    /// Arms the timer if `attempt` may have changed the machine and is not over, and else disarms it.
+    /// Arms the rollback timer while `attempt` is unfinished and may have changed the machine. Otherwise disarms it.
     pub(super) fn sync(&self, attempt: &Attempt) -> io::Result<()> {
         match request(attempt) {
             Some(request) => icefield_fs::write_private(&self.request, request.as_bytes()),

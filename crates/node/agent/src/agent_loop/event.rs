@@ -31,7 +31,7 @@ pub(crate) enum AgentEvent {
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
-    /// A request has changed volumes or the set of held replicas.
+    /// An API request has changed volumes, or the set of replicas that are stopped for a volume transfer.
     VolumesChanged,
     /// The volumes on the disk were prepared and listed.
     VolumesScanned(io::Result<Scan>),

@@ -26,7 +26,7 @@ impl OomChecks {
 }
 
 impl AgentLoop {
-    /// Checks all replicas if that is due.
+    /// Polls all replicas' cgroups for OOM kills, if the polling interval has elapsed.
     pub(super) fn check_memory(&mut self) {
         let now = self.now();
         if !self.runs.iter().any(|(_, run)| !run.oom_kills.groups.is_empty()) {

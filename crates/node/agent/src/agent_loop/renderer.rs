@@ -22,7 +22,7 @@ pub(super) struct Renderer {
 /// The reason why files are rendered.
 #[derive(Debug)]
 pub(crate) enum RenderPurpose {
-    /// The replica is about to start as this incarnation.
+    /// The replica is about to start with this revision, ports and volumes.
     Start(Incarnation),
     /// The replica is already running.
     Update {

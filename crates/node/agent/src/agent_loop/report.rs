@@ -38,7 +38,7 @@ impl AgentLoop {
         });
     }
 
-    /// Returns the input of the activation.
+    /// Returns the desired system and the replica health for the NixOS activation controller.
     pub(super) fn activation_input(&self) -> ActivationInput {
         match self.generation.current() {
             Some(generation) => ActivationInput {

@@ -24,7 +24,7 @@ use crate::replica::{
 use crate::volumes::{Mounter, chown_directories};
 use crate::{AgentConfig, systemd};
 
-/// The current or last run of each replica.
+/// The current or last run (one start of the process, until its exit) of each replica.
 pub(super) struct Runs {
     runs: BTreeMap<ReplicaId, Run>,
     last_number: u64,
@@ -146,7 +146,7 @@ impl Runs {
         });
     }
 
-    /// Continues a run whose units a previous agent began to start.
+    /// Resumes starting a replica's systemd units after an agent restart.
     pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
         let Some(units) = run.spec.units.clone() else { return };
         let spec = Arc::clone(&run.spec);

@@ -253,7 +253,7 @@ impl AgentLoop {
         }
     }
 
-    /// Returns the exchange of closures and packages with other nodes.
+    /// Returns the peer-to-peer distributor of Nix closures and packages.
     fn exchange(&self, servers: &Servers) -> Arc<Exchange> {
         let node = self.config.node.clone();
         let sources = self.config.sources.clone();

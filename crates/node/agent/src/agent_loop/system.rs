@@ -44,17 +44,17 @@ impl NodeSystem {
         self.reports.is_some()
     }
 
-    /// Updates the input of the activation.
+    /// Sends the desired system and the replica health to the NixOS activation controller.
     pub(super) fn update(&self, input: ActivationInput) {
         set(&self.input, input);
     }
 
-    /// Returns the last report of the activation.
+    /// Returns the latest status of the NixOS activation.
     pub(super) fn report(&self) -> Option<SystemReport> {
         self.reports.as_ref().map(|reports| reports.borrow().clone())
     }
 
-    /// Waits until there is a new report.
+    /// Waits until the NixOS activation status changes.
     pub(super) async fn changed(&mut self) {
         if let Some(reports) = &mut self.reports
             && reports.changed().await.is_ok()

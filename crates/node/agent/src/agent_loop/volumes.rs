@@ -90,7 +90,7 @@ impl AgentLoop {
         Some(VolumeInventory::new(scan.volumes.clone(), self.generation.node_config()))
     }
 
-    /// Determines which replicas must be held stopped.
+    /// Determines which replicas must stay stopped, for example while their volumes are copied.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
         for send in self.generation.node_config().into_iter().flat_map(|node_config| node_config.sends.values()) {
@@ -154,7 +154,7 @@ impl AgentLoop {
     /// Checks the volumes of a replica just before its start. The last scan is some seconds old.
     ///
     /// # Errors
-    /// The disk does not have the planned copy of one.
+    /// A volume's expected copy is missing from the disk.
     pub(super) fn check_volumes(&self, unit: &Unit, replica: &PlannedReplica) -> Result<(), StartError> {
         for key in unit.local_volumes() {
             let ready = replica.volumes.get(key).filter(|planned| planned.preparation.is_none());

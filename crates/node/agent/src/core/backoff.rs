@@ -55,7 +55,7 @@ impl Default for Timings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Backoff {
     failures: u32,
-    /// True if the replica worked before the first of these failures.
+    /// True if the replica had started successfully before the current streak of failures.
     had_started: bool,
 }
 

@@ -39,7 +39,7 @@ enum ReplicaTarget<'a> {
     /// The replica runs as planned.
     Run(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
     Stopped,
-    /// The replica is assigned to this node, but is held stopped.
+    /// The replica is assigned to this node, but must stay stopped, for example during a volume transfer.
     Held,
     Gone,
 }

@@ -83,9 +83,9 @@ pub(super) struct HealthState {
     up_since: Moment,
     /// The process's uptime when it was adopted.
     prior_uptime: Duration,
-    /// The time at which it became healthy; `None` while unhealthy.
+    /// The time at which the process became healthy; `None` while it is unhealthy.
     healthy_since: Option<Moment>,
-    /// True if it was ever healthy.
+    /// True if the process has ever been healthy.
     was_healthy: bool,
     /// The number of consecutive failed checks.
     failures: u32,
@@ -198,7 +198,7 @@ impl HealthState {
         self.next_check = Some(self.next(health, now).max(now));
     }
 
-    /// Records a pass that follows a pass, and returns the time of the next check. Does nothing in any other state.
+    /// Records a consecutive successful probe, and returns the time of the next one. Does nothing unless the previous probe passed too.
     pub(super) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
         if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
             return None;

@@ -56,7 +56,7 @@ impl NodeState {
         self.held = held;
     }
 
-    /// Returns true if a replica is held and has stopped.
+    /// Returns true if a replica that must stay stopped, for example for a volume transfer, has no process left.
     pub(crate) fn is_quiesced(&self, id: &ReplicaId) -> bool {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)
     }

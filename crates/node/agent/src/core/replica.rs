@@ -20,13 +20,13 @@ use super::{CheckKind, Event, InitialState, Timings};
 /// ```
 #[derive(Debug, Clone)]
 pub(super) struct Replica {
-    /// The current or last incarnation; `None` if there is no usable record of one.
+    /// The revision, ports and volumes of the current or last process; `None` if they were not recorded.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) phase: Phase,
     pub(super) restarts: u32,
-    /// The incarnation to run once it can be started; `None` if nothing holds the replica back.
+    /// The revision, ports and volumes to start with once the replica is unblocked; `None` if it is not blocked.
     pub(super) waiting_for: Option<Incarnation>,
-    /// True if the process must be restarted though its incarnation stays the same.
+    /// True if the process must be restarted even though its revision, ports and volumes are unchanged.
     pub(super) must_restart: bool,
     /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
@@ -61,8 +61,8 @@ enum JobProgress {
 pub(super) enum Phase {
     /// No process runs, and none is being started.
     Down {
-        /// The time to start one; `None` for a job that has finished, and for a replica that this agent cannot run as planned or that has
-        /// failed too often.
+        /// The time to start the next process; `None` if the job has finished, the replica cannot run on this agent, or it has reached its
+        /// restart limit.
         due: Option<Moment>,
         failed: bool,
     },
@@ -210,7 +210,7 @@ impl Replica {
         }
     }
 
-    /// True if it has no process and none is being started.
+    /// True if the replica has no process and none is being started.
     pub(super) const fn is_down(&self) -> bool {
         matches!(self.phase, Phase::Down { .. })
     }

@@ -33,7 +33,7 @@ pub(crate) struct Discovery {
     names: HostNames,
     /// The virtual addresses of mesh services.
     mesh: Arc<MeshTargets>,
-    /// The hashes of the known lists, and of the directory, as servers have sent them.
+    /// The server-provided hashes of each service's endpoint list, and of the list of service names.
     revisions: BTreeMap<ServiceName, Revision>,
     directory: Option<Revision>,
     queried: QueriedServices,

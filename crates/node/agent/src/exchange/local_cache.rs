@@ -38,8 +38,8 @@ impl LocalCache {
         Ok(Self { fetcher, sources, serving })
     }
 
-    /// Returns the sources for a first and a second attempt. Nix contacts all of its caches before it asks one, which takes over a
-    /// minute on a node without internet access. But only they have the paths that are too large for the cluster's.
+    /// Returns the substituters for the first and the second fetch attempt. The first omits external caches: Nix contacts all caches up
+    /// front, which takes over a minute without internet access. The second adds them, for paths too large for the cluster's cache.
     pub(crate) fn sources_per_attempt(&self) -> [Sources; 2] {
         [true, false].map(|exclusive| Sources { exclusive, ..self.sources.clone() })
     }

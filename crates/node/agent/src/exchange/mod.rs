@@ -82,7 +82,7 @@ pub(crate) struct Exchange {
 #[derive(Clone)]
 struct Download {
     fetcher: Arc<Fetcher>,
-    /// The packing of a package that is unpacked here. Until it finishes, the fetcher would download the package again.
+    /// The task that archives a locally unpacked package for peers. Until it finishes, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
     /// The public key with which `nix` verifies the manifest's paths, if any.

@@ -28,7 +28,7 @@ impl ReloadSchedule {
         self.check.get_or_insert(moment);
     }
 
-    /// Returns true, only once, when that check is due.
+    /// Returns true, once, when the scheduled check of the config files is due.
     pub(crate) fn is_due(&mut self, now: Moment) -> bool {
         self.check.take_if(|moment| *moment <= now).is_some()
     }

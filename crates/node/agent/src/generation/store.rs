@@ -15,7 +15,7 @@ pub(super) struct GenerationStore {
     path: PathBuf,
     node: Name,
     newest: Option<Generation>,
-    /// True if the previous agent crashed on it, so that it must not be applied for now.
+    /// True if the agent crashed while applying the newest generation, which must therefore not be reapplied yet.
     quarantined: bool,
 }
 
@@ -37,7 +37,7 @@ pub fn accept_any_generation(data: &Path) -> io::Result<()> {
 pub(super) enum Offer {
     /// The generation is accepted, and now the newest one.
     Accepted,
-    /// The node already has it.
+    /// The node already has the offered generation.
     Known,
     /// The generation must not be applied.
     Rejected(GenerationRejection),

@@ -123,7 +123,7 @@ impl NodePorts {
 /// The result of the last attempt to write the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FirewallState {
-    /// The ports that the table has; `None` until this agent has written it.
+    /// The ports in the nftables table; `None` until this agent has written the table.
     applied: Option<NodePorts>,
     /// The ports that were omitted from the table because host processes use them.
     occupied: BTreeSet<u16>,

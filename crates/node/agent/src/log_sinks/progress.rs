@@ -18,7 +18,7 @@ use super::log_file::LogFile;
 pub(super) struct Checkpoint {
     /// The time when this node got the log sink. Earlier output is not sent.
     since: Timestamp,
-    /// The log sink, for an agent that starts when the node's config does not have it any more.
+    /// The sink's definition, so that a restarted agent can finish draining a sink that has left the node config.
     pub(super) sink: LogSink,
     pub(super) replicas: BTreeMap<ReplicaId, Position>,
 }

@@ -29,7 +29,7 @@ const LOOPBACK: AddressRange = AddressRange { first: Ipv4Addr::new(127, 128, 0, 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressBook {
     pub(crate) targets: MeshTargets,
-    /// True if they are in the range that the firewall redirects.
+    /// True if the virtual IPs are in the range that nftables redirects to the mesh proxy.
     pub(crate) is_redirected: bool,
     /// True once the proxy has run. Before that, replicas that were there before the mesh keep calling each other directly.
     pub(crate) is_published: bool,

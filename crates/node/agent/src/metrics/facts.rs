@@ -111,7 +111,8 @@ impl MetricsState {
         self.spans = spans;
     }
 
-    /// Returns the span of a replica that has not been healthy with its revision yet. Later restarts are no part of the apply.
+    /// Returns the trace context of a replica's rollout, until the replica first becomes healthy with its revision. Later restarts are not
+    /// traced.
     pub(crate) fn span(&self, id: &ReplicaId) -> Option<TraceParent> {
         if self.starting.contains_key(id) { self.spans.get(id).copied() } else { None }
     }

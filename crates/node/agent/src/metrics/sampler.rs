@@ -38,7 +38,8 @@ struct Baseline {
     scraper: Option<Scraper>,
     /// The last scrape error.
     problem: Option<String>,
-    /// The last report of a gateway; `None` until one is read, if a previous agent may have sent its numbers.
+    /// A gateway's last request counters, from which deltas are computed. `None` until they are first read, if the agent may have reported
+    /// them before it restarted.
     routed: Option<GatewayReport>,
 }
 

@@ -42,7 +42,8 @@ impl Target {
         connected.map_err(|source| CheckFailure::Connect { target: self.clone(), source })
     }
 
-    /// Checks a connection that a forwarder has accepted. That closes it again if nothing listens behind it.
+    /// Checks that a connection through a port forwarder stays open. The forwarder accepts every connection, and closes it if the replica
+    /// is not listening.
     ///
     /// A busy guest refuses late, so this waits for a quarter of the check's time `limit`, and at least for 200 ms.
     pub(super) async fn check_forwarded(&self, connection: &TcpStream, limit: Duration) -> Result<(), CheckFailure> {

@@ -19,9 +19,9 @@ use crate::systemd;
 /// The state in which a previous agent left a replica.
 pub(crate) struct Adopted {
     pub(crate) found: InitialState,
-    /// Its last run, if there is a usable record.
+    /// The launch spec of the replica's last run, if it is readable.
     pub(crate) spec: Option<LaunchSpec>,
-    /// Its process, if that still runs.
+    /// The replica's main process and a handle to await its exit, if it is still running.
     pub(crate) running: Option<(Process, RunWatch)>,
 }
 

@@ -36,7 +36,7 @@ impl Default for LogRetention {
 pub(crate) struct ArchivedLogs {
     directory: PathBuf,
     limits: LogRetention,
-    /// The replicas that have such a log, as heartbeats report them.
+    /// The replicas that have an archived log, as reported in heartbeats.
     replicas: Vec<ReplicaId>,
     /// The time of the next check, if there are any logs.
     next: Option<Moment>,

@@ -73,13 +73,13 @@ impl KilledReplica {
         Self { id, dirs, spec }
     }
 
-    /// Returns the main process of its program.
+    /// Returns the replica's main process.
     pub(super) fn process(&self) -> Option<Process> {
         let record: ProcessRecord = record::read(&self.dirs.process()).ok()??;
         Some(record.process)
     }
 
-    /// Returns the PID of its supervisor, if it has one and that runs.
+    /// Returns the PID of the replica's supervisor, if one is running.
     pub(super) fn supervisor(&self) -> Option<u32> {
         lock_holder(&self.dirs.lock()).ok().flatten()
     }

@@ -14,7 +14,7 @@ use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A run of a replica that this agent manages.
+/// One execution of a replica, from its start to its exit.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) spec: Arc<LaunchSpec>,
@@ -40,7 +40,7 @@ pub(crate) struct OomKills {
     pub(crate) message: Option<String>,
 }
 
-/// An event of a run.
+/// A lifecycle event of a replica's process: started, failed to start, or exited.
 #[derive(Debug)]
 pub(crate) enum RunEvent {
     Started(Process),

@@ -23,7 +23,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time to wait for the remaining processes after their supervisor has exited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts a prepared run: either its supervisor, or its units, which replace those of the run `before`.
+/// Starts a prepared replica, under a supervisor or as systemd units. The units replace those of the previous run, `before`.
 pub(crate) async fn launch(
     dirs: &ReplicaDir,
     spec: &LaunchSpec,

@@ -61,7 +61,7 @@ impl Servers {
         self.interval.borrow().unwrap_or_default()
     }
 
-    /// Scales an interval for a small fleet by the same factor as this fleet's heartbeat interval.
+    /// Scales a polling interval with the cluster's size, by the same factor as the heartbeat interval.
     pub(crate) fn scale_interval(&self, time: Duration) -> Duration {
         time.mul_f64((self.interval().as_secs_f64() * 2.0).clamp(1.0, 40.0))
     }
@@ -143,7 +143,7 @@ impl Servers {
         }
     }
 
-    /// Restarts the waiting requests if the client no longer prefers server number `before`. It leaves a server that has no leader.
+    /// Restarts pending long polls if the client has moved away from server number `before`, which it does when that server has no leader.
     pub(super) fn notify_if_server_changed(&self, before: usize) {
         self.current.send_if_modified(|client| client.preferred() != before);
     }

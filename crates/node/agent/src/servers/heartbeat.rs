@@ -19,7 +19,7 @@ use super::clock::ClockReporter;
 use crate::Timings;
 use crate::agent_loop::AgentEvent;
 
-/// The changing parts of a heartbeat.
+/// The node status that heartbeats carry, such as the applied generation and the replica states.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Report {
     pub(crate) generation: GenerationNumber,

@@ -71,7 +71,7 @@ struct Sessions {
     dirs: DataDir,
     /// See [`crate::AgentConfig::shim_command`].
     shim: Vec<OsString>,
-    /// The service of each open session, which holds the other reference.
+    /// The service of each open session, for per-team limits. A session holds a clone of its `Arc` while it is open.
     slots: Mutex<Vec<Arc<ServiceName>>>,
     holds: VolumeHolds,
     teams: Teams,

@@ -57,7 +57,7 @@ pub(super) struct VolumeTransfer {
 
 /// The shared state of the session's request handlers.
 struct TransferState {
-    /// The other end of the archive, until a request takes it.
+    /// The client's end of the archive stream, until a request handler takes it.
     archive: Mutex<Option<DuplexStream>>,
     /// The result of the transfer, with a summary for the user.
     outcome: watch::Sender<Option<Result<String, Arc<TransferError>>>>,
@@ -185,7 +185,7 @@ async fn import(
     Ok(Millis::from(begin.elapsed()))
 }
 
-/// Returns the volumes of a replica that is held.
+/// Returns the volumes of a replica that was stopped for an export or import.
 fn quiesced_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
     for volume in own.ids.values() {

@@ -29,7 +29,7 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct ReplicaVolumes {
     /// The local volumes, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
-    /// True if the replica is held, and its process has exited.
+    /// True if the replica was stopped for a volume transfer, and its process has exited.
     pub(crate) is_quiesced: bool,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Hold {
     replica: ReplicaId,
 }
 
-/// A reason why a replica cannot be held.
+/// An error while stopping a replica for a volume transfer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
     #[error("{0} has no local volumes on this node")]

@@ -86,7 +86,7 @@ impl VolumeStore {
         Some(StoredVolume { metadata: metadata.filter(|own| own.id == id), mounted: is_mount_point(&volume.data()) })
     }
 
-    /// Marks a volume as sent, so that nothing starts on it unless the move is aborted.
+    /// Marks a volume as migrated away, so that no replica starts on this copy unless the migration is aborted.
     ///
     /// # Errors
     /// The disk does not have the copy that is to be sent, or cannot be written.

@@ -34,7 +34,7 @@ impl Access {
         }
     }
 
-    /// Returns the access for a replica in a sandbox, whose users do not come through the node's directories.
+    /// Returns the file permissions for a container or VM, whose own users never traverse the host's directories.
     pub fn for_sandbox_account(account: Option<&Account>) -> Self {
         match Self::of(account) {
             Self::Everyone => Self::Agent,

@@ -29,7 +29,7 @@ impl DiskMonitor {
         self.full.has_changed().unwrap_or(false)
     }
 
-    /// Returns the disk if it is nearly full.
+    /// Returns a disk usage report if the disk is nearly full.
     pub fn full(&mut self) -> Option<FullDisk> {
         self.full.borrow_and_update().clone()
     }

@@ -121,13 +121,13 @@ impl DataDir {
         self.root.join("endpoints")
     }
 
-    /// Returns the directory with the endpoints that replicas of `user` are given. Each namespace has a directory of its own, because
-    /// the same name can mean another service there.
+    /// Returns the directory of endpoint files for replicas of the service `user`. Each namespace has its own, because service names are
+    /// relative to it.
     pub fn endpoints_dir(&self, user: &ServiceName) -> PathBuf {
         user.namespace().map_or_else(|| self.endpoints(), |namespace| self.endpoints().join(namespace))
     }
 
-    /// Returns the file with the endpoints of the service that `user` calls `used`.
+    /// Returns the endpoints file of the dependency `used`, as seen by the service `user`.
     pub fn endpoints_of(&self, user: &ServiceName, used: &ServiceRef) -> PathBuf {
         self.endpoints_dir(user).join(format!("{}.json", used.file_name()))
     }

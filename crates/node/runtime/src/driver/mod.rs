@@ -74,7 +74,7 @@ pub trait Driver: Sync {
         Ok(())
     }
 
-    /// Returns the machine's user for a replica, given the one that the service has.
+    /// Returns the host account that runs a replica. Drivers may adjust `own`, the service's account.
     fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
         own
     }
@@ -111,7 +111,7 @@ pub struct Launch<'a> {
     pub id: &'a ReplicaId,
     /// The run ID.
     pub run: u64,
-    /// The revision, ports and volumes that it starts with.
+    /// The revision, ports and volumes that the replica starts with.
     pub incarnation: &'a Incarnation,
     /// The definition of the replica.
     pub unit: &'a Unit,
@@ -119,7 +119,7 @@ pub struct Launch<'a> {
     pub system: &'a str,
     /// The environment variables: Icefield's and the unit's.
     pub variables: &'a BTreeMap<String, String>,
-    /// The user that it runs as; `None` for the agent's.
+    /// The Unix user that the replica runs as; `None` for the agent's user.
     pub account: Option<&'a Account>,
     /// The replica's directory.
     pub dirs: &'a ReplicaDir,

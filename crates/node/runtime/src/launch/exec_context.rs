@@ -25,9 +25,9 @@ pub struct ExecContext {
     nice: u8,
     pub(super) capabilities: BTreeSet<Capability>,
     pub(super) read_only_root: bool,
-    /// True if it gets its own `/tmp`.
+    /// True if the replica gets a private `/tmp`.
     pub private_tmp: bool,
-    /// The directories of its volumes, which it can write to in any case.
+    /// The replica's volume directories, which stay writable even with a read-only root.
     pub(super) volumes: Vec<PathBuf>,
     /// The agent's directories with files of other tenants. They look empty, except for the package that the program starts in.
     pub hidden: Vec<PathBuf>,
@@ -64,7 +64,7 @@ impl ExecContext {
         })
     }
 
-    /// True if nothing was declared.
+    /// True if all process settings have their defaults.
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }

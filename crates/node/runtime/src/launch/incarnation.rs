@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The properties that identify a replica's process: if any of them changes, the process is replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// The hash of its unit.
+    /// The hash of the replica's definition.
     pub revision: Revision,
     /// Its port numbers on the node, by name.
     pub ports: BTreeMap<Name, u16>,

@@ -28,9 +28,9 @@ pub struct LaunchSpec {
     pub run: u64,
     /// The replica ID.
     pub replica: ReplicaId,
-    /// The revision, ports and volumes that it starts with.
+    /// The revision, ports and volumes that the replica starts with.
     pub incarnation: Incarnation,
-    /// The ports that it has declared for UDP only. Their numbers may be another program's for TCP.
+    /// The replica's UDP-only ports. Another process may use the same numbers for TCP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub udp_ports: Vec<Name>,
     /// The number of restarts before this run.
@@ -46,7 +46,7 @@ pub struct LaunchSpec {
     pub drain: Millis,
     /// The memory limit.
     pub memory: Bytes,
-    /// Its current size, if the cluster chooses it.
+    /// The replica's current CPU and memory, if the cluster sizes it automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<icefield_spec::Size>,
     /// The process to execute.
@@ -60,7 +60,7 @@ pub struct LaunchSpec {
     /// The execution context of its processes, apart from the user.
     #[serde(default, skip_serializing_if = "ExecContext::is_default")]
     pub exec_context: ExecContext,
-    /// The directories that must belong to that user before it starts.
+    /// The directories to chown to the replica's user before the start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<PathBuf>,
     /// The units that make up the replica, if systemd runs it.
@@ -72,7 +72,7 @@ pub struct LaunchSpec {
     /// The locks of the replica's volumes on this node, which its supervisor holds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<PathBuf>,
-    /// True if it is never restarted, because it is a job.
+    /// True for a job, which is never restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once: bool,
     /// The secret variables of the program.
@@ -174,7 +174,7 @@ pub struct Mount {
 pub struct SystemdUnits {
     /// The manager that runs the units.
     pub manager: SystemdConfig,
-    /// The target, which is started and stopped.
+    /// The systemd target through which the replica is started and stopped.
     pub target: String,
     /// The service unit that runs the workload.
     pub service: String,

@@ -40,7 +40,7 @@ impl Process {
         if self.pid == 0 { None } else { Some(self.pid) }
     }
 
-    /// True if it still runs.
+    /// True if the process is still running.
     pub fn is_alive(&self) -> bool {
         let same = |entry: &Entry| entry.start == self.start && !entry.has_exited();
         self.is_from_current_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))

@@ -22,7 +22,7 @@ pub(super) struct RunningProgram<'a> {
     pub(super) dirs: &'a ReplicaDir,
     /// Its cgroups, which may contain more processes, such as health checks.
     pub(super) groups: &'a OrphanProcesses,
-    /// The deadline, if it is a singleton.
+    /// The fencing deadline at which a singleton is killed unless its lease is renewed.
     pub(super) fence: Option<Fence>,
     pub(super) output: ProgramOutput,
     pub(super) signals: Signals,
@@ -62,7 +62,7 @@ pub(super) struct ProgramExit {
 enum Stage {
     /// No stop was requested.
     Running,
-    /// They have received the stop signal, and get SIGKILL at this time.
+    /// The processes have received the stop signal, and get SIGKILL at this time.
     Terminating(Uptime),
     Killed,
 }

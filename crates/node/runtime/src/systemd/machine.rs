@@ -33,13 +33,13 @@ pub struct UnitReplica<'a> {
     pub plan: &'a NodeConfig,
     /// The replica ID.
     pub id: &'a ReplicaId,
-    /// The revision, ports and volumes that it starts with.
+    /// The revision, ports and volumes that the replica starts with.
     pub incarnation: &'a Incarnation,
     /// The definition of the replica.
     pub unit: &'a Unit,
     /// The replica's directory.
     pub dirs: &'a ReplicaDir,
-    /// The user that it runs as; `None` for the manager's user.
+    /// The Unix user that the replica runs as; `None` for the systemd manager's user.
     pub account: Option<&'a Account>,
     /// The program that it executes, with its environment.
     pub program: &'a ProgramSpec,

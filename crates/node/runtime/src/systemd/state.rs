@@ -17,11 +17,11 @@ pub struct UnitState {
     /// The `waitid` code of that process: 1 for an exit, 2 and 3 for a signal.
     code: i32,
     status: i32,
-    /// True if systemd is about to start or stop it.
+    /// True if systemd has a pending start or stop job for the unit.
     pub has_job: bool,
     /// True if the conditions for its start were met.
     condition: bool,
-    /// True if these conditions were checked, so that systemd has tried to start it.
+    /// True if systemd has tried to start the unit, and so has evaluated its conditions.
     pub start_attempted: bool,
     /// The invocation ID, which changes with each start.
     pub invocation: String,
@@ -58,12 +58,12 @@ impl UnitState {
         }
     }
 
-    /// True if it is not running, and not about to.
+    /// True if the unit is neither running nor about to start.
     pub fn has_exited(&self) -> bool {
         matches!(self.active.as_str(), "inactive" | "failed") && !self.has_job
     }
 
-    /// True if it is active.
+    /// True if the unit is active.
     pub fn is_up(&self) -> bool {
         matches!(self.active.as_str(), "active" | "reloading")
     }

@@ -9,7 +9,7 @@ use crate::data::record;
 use crate::launch::SystemdUnits;
 
 impl SystemdUnits {
-    /// Returns the names of both units.
+    /// Returns the names of the replica's systemd target and service.
     pub fn all(&self) -> [&str; 2] {
         [&self.target, &self.service]
     }
@@ -34,7 +34,7 @@ impl SystemdUnits {
         Ok(changed)
     }
 
-    /// Changes the limits in its files. The manager applies them to the running units when it reloads.
+    /// Updates the CPU and memory limits in the unit files. systemd applies them to the running units on `daemon-reload`.
     pub fn resize(&mut self, from: Size, to: Size) -> io::Result<()> {
         let [from, to] = [from, to].map(|size| format!("\n{}", limits(size.cpu, size.memory)));
         for text in self.files.values_mut() {

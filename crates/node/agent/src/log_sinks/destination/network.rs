@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 /// The network identity with which a sink is contacted. Firewall rules match a socket by the UID that created it.
 #[derive(Debug, Clone)]
 pub(in crate::log_sinks) enum Network {
-    /// The agent's own, for the sinks of operators.
+    /// Sockets belong to the agent's UID. Used for log sinks that operators define.
     Agent,
-    /// That of a service without mesh permissions: sockets are created on a thread with an unprivileged UID.
+    /// Sockets are created on a thread with an unprivileged UID that has no mesh permissions. Used for tenants' log sinks.
     Tenant(Handle),
 }
 

@@ -36,7 +36,7 @@ const SOCKET: &str = "hook/socket";
 /// The timeout for the hook's message.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The monitor's side of the hook.
+/// Sets up a container's network when its OCI hook connects to the monitor process.
 pub(super) struct NetworkSetup<'a> {
     spec: &'a ContainerNetwork,
     directory: PathBuf,

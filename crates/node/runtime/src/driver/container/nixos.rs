@@ -18,7 +18,7 @@ use crate::context::Context as _;
 use crate::driver::sandbox::{delete, text};
 use crate::driver::{DriverHost, Launch, built_closure};
 
-/// Each store path is a mount, and an argument of Podman.
+/// The maximum number of store paths in a container's closure. Each needs a bind mount and a Podman argument.
 const MAX_PATHS: usize = 5_000;
 
 const OPTIONS: [&str; 9] = [

@@ -34,7 +34,7 @@ impl IdentityDisk {
         Ok(disk)
     }
 
-    /// Returns the path by which a child opens it.
+    /// Returns the path through which a child process opens the config drive.
     pub(super) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }

@@ -34,7 +34,7 @@ pub(super) struct VmSpec {
     pub(super) guest: GuestSpec,
     /// The files that the guest gets: their paths on the node, by their paths in its `/run/icefield`.
     pub(super) files: BTreeMap<String, PathBuf>,
-    /// True if these files can change while it runs.
+    /// True if the guest's config or endpoint files can change while the VM runs.
     pub(super) has_changing_files: bool,
 }
 

@@ -70,7 +70,7 @@ impl Podman {
         Ok(podman)
     }
 
-    /// True if its containers can still exist.
+    /// True if this Podman's runtime state is still valid, so that its containers may exist.
     pub(crate) fn is_set_up(&self) -> bool {
         boot_id().is_ok_and(|boot| boot == self.boot) && self.memory.exists()
     }

@@ -85,7 +85,7 @@ pub(crate) fn listening_address(node: &str, forwards: &mut [Forward]) -> io::Res
 /// The device that slirp4netns uses in a network namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tap {
-    /// It creates `tap0`, with an address and a route.
+    /// slirp4netns creates `tap0`, with an address and a route.
     Configured,
     /// The namespace has a `tap0` that leads to a guest.
     Bridged,
