@@ -29,7 +29,7 @@ pub enum RestoreError {
     /// The directory already holds a server's data.
     #[error("{path} already contains server data; restore into an empty directory")]
     NotEmpty {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
     },
     /// The directory cannot be used.

@@ -25,7 +25,7 @@ pub enum DirectoryError {
          nothing was changed: run that build, or move the directory away, create a new cluster and apply your files again"
     )]
     Unreleased {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
     },
     /// The state belongs to a cluster of a newer version.
@@ -34,7 +34,7 @@ pub enum DirectoryError {
     /// The directory belongs to another server.
     #[error("{path} holds the data of server {owner:?}; give server {server:?} a directory of its own")]
     Foreign {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
         /// The server that the directory belongs to.
         owner: String,
@@ -46,7 +46,7 @@ pub enum DirectoryError {
         "{path} belongs to a Raft group of {}, but this server was started with {}; start it with the same servers as before", before.join(", "), now.join(", ")
     )]
     OtherGroup {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
         /// The initial members recorded in the directory.
         before: Vec<String>,
@@ -58,7 +58,7 @@ pub enum DirectoryError {
         "{path} already contains server data; start without --join to resume that server, or use a new data directory"
     )]
     NotEmpty {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
     },
     /// The directory is empty, and the server was not told to form or join a group.
@@ -66,7 +66,7 @@ pub enum DirectoryError {
         "{path} contains no server data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)"
     )]
     Empty {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
     },
     /// Another running server uses the directory.

@@ -69,7 +69,7 @@ pub enum GroupError {
     /// The log cannot be used.
     #[error("cannot resume the Raft log in {path}: {reason}")]
     Log {
-        /// The directory.
+        /// The server's data directory.
         path: PathBuf,
         /// The cause.
         reason: String,

@@ -13,9 +13,9 @@ use super::types::Raft;
 pub enum Leader {
     /// There is no leader, or this server does not know it.
     Unknown,
-    /// Another server.
+    /// Another server is the leader.
     Other(Member),
-    /// This server, in this term.
+    /// This server is the leader, in the given Raft term.
     Me(u64),
 }
 

@@ -26,7 +26,7 @@ impl ReadBarrier {
         (Self { queue }, run(raft, shared, waiting))
     }
 
-    /// Waits for the confirmation.
+    /// Waits until a quorum confirms that this server is still the leader.
     pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
         let (reply, response) = oneshot::channel();
         let stopped = || ProposeError::Stopped("shutting down".into());

@@ -1,4 +1,4 @@
-//! Makes a leader step down that can still send heartbeats, but cannot do its work. Raft alone would keep it forever.
+//! Makes a leader step down if it can still send heartbeats but cannot serve requests (a gray failure). Raft alone would keep it forever.
 //!
 //! The leader stops sending, so its followers elect another one. It does so if its disk is full or stalled, or if a quorum
 //! cannot connect to it (Jensen, Howard and Mortier, "Examining Raft's behaviour during partial network failures", 2021).
@@ -24,7 +24,7 @@ use crate::disk_space::DiskFull;
 
 /// The time without a completed write, or without probes from a quorum, after which a leader steps down.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The time after which a leader that nobody has replaced resumes. An election takes less.
+/// The time after which a leader that stepped down resumes sending heartbeats, if no other leader was elected. An election takes less.
 const COOLDOWN: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ pub(super) struct StepDown {
 }
 
 impl StepDown {
-    /// Runs until cancelled.
+    /// Monitors the leader's disk and inbound connectivity until the task is cancelled.
     pub(super) async fn run(self) {
         let mut flushed = self.flushed.load(Ordering::Acquire);
         // The last times at which the disk and inbound connectivity were known to be healthy.

@@ -33,9 +33,9 @@ pub enum Caller {
 /// The other end of a connection, and how it has identified itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its IP address.
+    /// The peer's IP address.
     pub from: String,
-    /// Its credentials.
+    /// The credentials that the peer presented.
     pub presented: Credentials,
 }
 

@@ -9,9 +9,9 @@ use icefield_spec::{Millis, Timestamp};
 pub(super) struct Budget {
     events: RateLimit,
     records: RateLimit,
-    /// Counts the unexpected changes of its volumes.
+    /// The rate limit for unexpected changes to the node's volumes.
     pub(super) volumes: RateLimit,
-    /// Counts the changes of its clock to a worse grade. They are never delayed, but better grades wait while this is used up.
+    /// The rate limit for downgrades of the node's clock accuracy. Downgrades are never delayed, but upgrades wait while it is exhausted.
     pub(super) clock_downgrades: RateLimit,
     /// The number of events that were dropped since the last one that was recorded.
     dropped: u32,

@@ -15,7 +15,7 @@ pub(crate) struct ChangedServices {
     services: BTreeSet<ServiceName>,
     /// The nodes that sent their first heartbeat. Until then, their replicas were assumed to be serving.
     nodes: Vec<Name>,
-    /// True if there were too many to keep.
+    /// True if too many services changed to track individually, so all count as changed.
     is_all: bool,
 }
 

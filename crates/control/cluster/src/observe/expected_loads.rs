@@ -25,7 +25,7 @@ pub struct ExpectedLoads {
 }
 
 impl ExpectedLoads {
-    /// Replaces the loads of all services. `day` is the shortest that any of them has.
+    /// Replaces the CPU load forecasts of all services. `day` is the shortest daily cycle that any service declares.
     pub fn set(&mut self, by_service: BTreeMap<ServiceName, Load>, day: Millis, now: Timestamp) {
         self.by_service = by_service;
         self.day = day;

@@ -21,9 +21,9 @@ pub(crate) struct NodeObservation {
     pub(crate) reported_at: Timestamp,
     /// This server's total stall time until `at`; see [`super::Observations`].
     pub(super) stalled_for: Millis,
-    /// The longest recent gap between its heartbeats.
+    /// The longest recent gap between the node's heartbeats.
     pub(super) recent_gap: RecentGap,
-    /// The expiry of its singleton lease.
+    /// The expiry of the lease that allows the node to run singletons.
     pub(super) lease_expiry: Timestamp,
     /// The time when its agent was started.
     pub(super) started: Timestamp,
@@ -36,7 +36,7 @@ pub(crate) struct NodeObservation {
     pub(super) number: u64,
     /// The URL at which its agent serves closures from its store, if it does.
     pub(crate) cache: Option<AgentUrl>,
-    /// The generation that its agent has begun to apply.
+    /// The generation of the node config that the agent has begun to apply.
     pub(crate) generation: GenerationNumber,
     /// The agent's message about the node.
     pub(crate) message: Option<Line>,
@@ -50,15 +50,15 @@ pub(crate) struct NodeObservation {
     pub(crate) foreign_ports: BTreeSet<u16>,
     /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
-    /// The replicas that no longer run on it, but whose logs it still has.
+    /// The replicas that no longer run on the node, but whose logs are still there.
     pub(crate) archived_logs: Vec<ReplicaId>,
     /// The node's volume inventory, once its agent has scanned the disk.
     pub(super) inventory: Option<Arc<VolumeInventory>>,
-    /// The volumes that it copies from other nodes.
+    /// The volumes that the node is copying from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
     /// The log sinks with delivery failures.
     pub(crate) log_sinks: Vec<LogSinkFailure>,
-    /// The last measurement of its clock.
+    /// The last measurement of the node's clock accuracy.
     pub(crate) clock: Option<Arc<ClockReport>>,
     /// The clock drift relative to its server in ppm, if large enough to endanger leases.
     pub(crate) runaway_ppm: Option<i32>,

@@ -51,7 +51,7 @@ pub struct Observations {
     health: Health,
     unplaced: BTreeMap<ReplicaId, Arc<Vec<Exclusion>>>,
     event_limits: BTreeMap<ReplicaId, RateLimit>,
-    /// The log budgets of the nodes that have used some of theirs.
+    /// The per-node rate limits on Raft log writes, created on first use.
     budgets: BTreeMap<Name, Budget>,
     notes: Vec<Note>,
     findings: BTreeMap<FindingSource, Vec<Condition>>,

@@ -10,11 +10,11 @@ use super::node_observation::NodeObservation;
 /// run its replicas. Only the newest one is accepted.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Predecessors {
-    /// Their start times, newest last.
+    /// The start times of the node's earlier agents, newest last.
     started: Vec<Timestamp>,
     /// The expiry of the singleton lease granted to an agent on another machine, or with another data directory.
     lease_expiry: Option<Timestamp>,
-    /// True once an event says that one of them still runs.
+    /// True once an event has reported that a superseded agent is still running.
     reported: bool,
 }
 

@@ -16,7 +16,7 @@ use crate::state::NodeRecord;
 pub(crate) struct Reachability {
     /// The nodes that are not lost, by the hash of their names. Neighbours by name often share a rack, and would fail together.
     ring: BTreeMap<Revision, Name>,
-    /// The records that the ring was made from, and their basis.
+    /// The node records that the ring was built from, and their state version.
     nodes: OrdMap<Name, NodeRecord>,
     basis: StateVersion,
     /// The nodes that no peer could reach and that have sent no heartbeat since, each with the time of detection.
@@ -73,7 +73,7 @@ impl Observations {
         self.reachability.unreachable = unreachable;
     }
 
-    /// Returns the node that `node` is to watch.
+    /// Returns the peer whose reachability `node` must monitor.
     pub fn watched_by(&self, state: &State, node: &Name) -> Option<WatchedNode> {
         let watched = self.reachability.after(node).next()?;
         let api: AgentUrl = state.nodes.get(watched)?.api.parse().ok()?;

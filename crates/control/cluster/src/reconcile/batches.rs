@@ -49,7 +49,7 @@ impl PlacementBatches {
         self.after = Some(version);
     }
 
-    /// Returns true if there is a next batch for this basis.
+    /// Returns true if another batch is queued, and is still valid at state version `basis`.
     pub(super) fn continues(&self, basis: StateVersion) -> bool {
         self.after == Some(basis) && !self.rest.is_empty()
     }

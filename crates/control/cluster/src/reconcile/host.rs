@@ -8,7 +8,7 @@ use crate::state::placement::reservations::add;
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnjoinedNodes {
-    /// They are omitted.
+    /// The scheduler ignores nodes that have not joined.
     Absent,
     /// They count as if they had joined without replicas, to show the placement after they have joined. Clocks that
     /// were not graded yet count as perfect.

@@ -13,7 +13,7 @@ pub(super) struct JobInputs {
 }
 
 impl JobInputs {
-    /// Reads it from the state. Returns `None` for an unknown job.
+    /// Reads a job's scheduling inputs from the state. Returns `None` for an unknown job.
     pub(super) fn of(state: &State, name: &ServiceName) -> Option<Self> {
         let record = state.jobs.get(name)?;
         let Some((revision, open)) = record.open() else {

@@ -123,7 +123,8 @@ impl JobView<'_> {
 
     /// Returns the step that brings the `next` run forward, if it was scheduled by a clock that was far ahead.
     fn corrected(&self, schedule: &Schedule, next: Timestamp) -> Option<JobStep> {
-        /// The time for which a new leader checks this. Cluster time can only move backwards at a leader change.
+        /// The time after an election during which the leader checks job schedules for clock skew. Cluster time can only move backwards at
+        /// a leader change.
         const NEW_LEADER_WINDOW: Millis = Millis::new(60_000);
         /// A leader whose clock is a little behind must not repeat the last run.
         const MAX_SKEW: Millis = Millis::new(300_000);

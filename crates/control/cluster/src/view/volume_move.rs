@@ -9,9 +9,9 @@ use crate::reconcile::violated_constraints;
 /// Volumes that can move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovableVolumes {
-    /// The replica that has them.
+    /// The replica that owns the volumes.
     pub replica: ReplicaId,
-    /// Their node.
+    /// The node that currently stores the volumes.
     pub from: Name,
     /// The volumes.
     pub ids: Vec<VolumeId>,

@@ -10,9 +10,9 @@ use crate::observe::NodeObservation;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Session {
     at: Timestamp,
-    /// This server's total stall time until then.
+    /// The total time for which this server had been stalled when the report arrived.
     stalled_for: Millis,
-    /// Each of its nodes has sent the server a heartbeat since this time.
+    /// The time since which every node of this session has sent the relay server a heartbeat.
     confirmed_at: Timestamp,
 }
 

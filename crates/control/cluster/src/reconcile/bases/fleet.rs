@@ -17,7 +17,7 @@ use crate::observe::Observations;
 pub(super) struct FleetRollout<'a> {
     /// The nodes that may be switching, each with its base's `max_unavailable`.
     pub(super) moving: BTreeMap<&'a Name, u32>,
-    /// The zones of those nodes.
+    /// The zones of the nodes that may be switching systems.
     pub(super) zones: BTreeSet<String>,
     batches: BTreeMap<StateVersion, Batch<'a>>,
 }
@@ -33,7 +33,7 @@ struct Batch<'a> {
 /// The canary phase of one base, or of several.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CanaryPhase<'a> {
-    /// The number of nodes that can take part.
+    /// The number of nodes that can take part in the canary phase.
     pub(super) nodes: usize,
     pub(super) through: usize,
     pub(super) in_progress: usize,
@@ -98,7 +98,7 @@ impl<'a> BaseView<'a> {
         matches!(self.record.rollout.state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack)
     }
 
-    /// True if all of its nodes would be canaries.
+    /// True if the base is so small that all its nodes would be canaries, so it shares a canary phase with other bases.
     fn shares_canary_phase(&self) -> bool {
         let able = u32::try_from(self.switchable_count()).unwrap_or(u32::MAX);
         matches!(self.update.kind, Strategy::Canary { share, .. } if share.of(able) >= able)

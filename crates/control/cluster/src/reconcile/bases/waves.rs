@@ -13,7 +13,7 @@ use super::view::{BaseView, Member, NodeProgress};
 /// system, so it counts against the limit. A node that runs the target system already, or is still switching to an
 /// earlier one, can be asked at any time.
 impl BaseView<'_> {
-    /// Returns up to `most` nodes that are next.
+    /// Returns up to `most` nodes to switch to the new system in the next wave.
     pub(super) fn next(&self, most: usize) -> Vec<Name> {
         if !self.seen.health().held.is_empty() || self.stopped_by().is_some() {
             return Vec::new();

@@ -22,10 +22,10 @@ pub enum LayoutError {
     /// The problem of this state version is not the current one.
     #[error("the layout is stale: the spec, the nodes or the placement changed since version {0}; search again")]
     Stale(StateVersion),
-    /// It has the wrong length, or names a node that does not exist.
+    /// The submitted layout has the wrong length, or names a node that does not exist.
     #[error("malformed layout: {0}")]
     Malformed(InvalidProblem),
-    /// The checker rejects it.
+    /// The submitted layout violates a placement constraint.
     #[error("the layout exceeds a node's capacity, breaks a placement rule, drops a replica or moves a pinned one")]
     Rejected,
     /// The moves satisfy a constraint only with placeholder replicas.

@@ -28,7 +28,7 @@ pub(super) struct RolloutView<'a> {
     pub(super) own: Vec<ReplicaView<'a>>,
     /// The surge replicas, which also serve traffic.
     pub(super) surge: Vec<ReplicaView<'a>>,
-    /// The new replicas of a blue/green rollout, which are to replace them.
+    /// The new (green) replicas of a blue/green rollout, which will replace the regular ones.
     pub(super) green: Vec<ReplicaView<'a>>,
     /// The time for which a new replica must be healthy at this point.
     pub(super) healthy_for: Millis,
@@ -38,11 +38,11 @@ pub(super) struct RolloutView<'a> {
 /// The state of a best-effort surge replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionalSurge<'a> {
-    /// It is placed, or has not been scheduled yet.
+    /// The surge replica is placed, or has not been scheduled yet.
     Possible,
-    /// It is unschedulable, but may fit once this service's rollout has finished.
+    /// The surge replica is unschedulable, but may fit once the named service's rollout has finished.
     WaitsFor(&'a ServiceName),
-    /// It is unschedulable, so replicas are replaced in place.
+    /// The surge replica is unschedulable, so replicas are replaced in place.
     NoCapacity,
 }
 

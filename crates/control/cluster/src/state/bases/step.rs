@@ -18,34 +18,34 @@ use crate::state::{
 pub enum BaseStep {
     /// Switches nodes to the target system.
     Advance {
-        /// The nodes.
+        /// The nodes that this rollout step applies to.
         nodes: Vec<Name>,
     },
     /// Drains a node that must be rebooted for its system.
     Drain {
-        /// The node.
+        /// The node that this rollout step applies to.
         node: Name,
     },
     /// Permits the reboot of a node without replicas.
     AllowReboot {
-        /// The node.
+        /// The node that this rollout step applies to.
         node: Name,
     },
     /// Records that a node runs its system and was healthy for long enough.
     MarkReady {
-        /// The node.
+        /// The node that this rollout step applies to.
         node: Name,
     },
     /// Skips a node that failed after the rollout had finished.
     Skip {
-        /// The node.
+        /// The node that this rollout step applies to.
         node: Name,
-        /// The reason.
+        /// The reason for the failure.
         reason: String,
     },
     /// Makes nodes that were switched manually follow the base again, like nodes that have just joined.
     Reclaim {
-        /// The nodes.
+        /// The nodes that this rollout step applies to.
         nodes: Vec<Name>,
     },
     /// Holds the rollout for its bake time or promotion, because the canaries are healthy.
@@ -56,12 +56,12 @@ pub enum BaseStep {
     Finish,
     /// Fails the rollout. It rolls back if the base declares that, and otherwise stops where it is.
     Fail {
-        /// The reason.
+        /// The reason for the failure.
         reason: String,
     },
     /// Applies a user's rollout action, such as pause, promote or undo.
     RolloutAction {
-        /// The action.
+        /// The action that the user requested.
         action: RolloutAction,
     },
 }

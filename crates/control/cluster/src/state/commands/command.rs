@@ -33,7 +33,7 @@ pub enum Command {
     Declare {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The stack.
+        /// The stack to create or update.
         stack: Stack,
         /// Its services, jobs and log sinks.
         spec: Arc<Spec>,
@@ -75,7 +75,7 @@ pub enum Command {
         seen: StateVersion,
         /// The name of the node.
         node: Name,
-        /// The moves away from it.
+        /// The replica moves away from the unreachable node.
         changes: Vec<Change>,
     },
     /// Returns an evacuated node's replicas to it, because it reconnected within its lease.
@@ -86,7 +86,7 @@ pub enum Command {
         seen: StateVersion,
         /// The name of the node.
         node: Name,
-        /// The moves back to it.
+        /// The replica moves back to the reconnected node.
         changes: Vec<Change>,
     },
     /// Changes the placement.
@@ -133,14 +133,14 @@ pub enum Command {
         at: Timestamp,
         /// The name of the node.
         node: Name,
-        /// The action.
+        /// The action that the user requested.
         action: NodeAction,
     },
     /// Applies one step of a service rollout.
     Rollout {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The service.
+        /// The service that the command applies to.
         service: ServiceName,
         /// The revision that the rollout targets. The command is rejected if that has changed.
         to: Revision,
@@ -154,16 +154,16 @@ pub enum Command {
     RolloutAction {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The service.
+        /// The service that the command applies to.
         service: ServiceName,
-        /// The action.
+        /// The action that the user requested.
         action: RolloutAction,
     },
     /// Overrides a service's declared replica count.
     Scale {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The service.
+        /// The service that the command applies to.
         service: ServiceName,
         /// The replica count; `None` resets it to the declared count.
         replicas: Option<u32>,
@@ -186,7 +186,7 @@ pub enum Command {
     GrantSizes {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The version of the state in which there was capacity for them.
+        /// The state version at which the nodes had capacity for the new sizes.
         seen: StateVersion,
         /// The new size of each replica.
         grants: SizeGrants,
@@ -214,7 +214,7 @@ pub enum Command {
     Base {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The base.
+        /// The base (shared NixOS configuration) being rolled out.
         base: Name,
         /// The revision of the system that the rollout targets; `None` if it does not matter. The command is rejected
         /// if that has changed.
@@ -247,7 +247,7 @@ pub enum Command {
     Job {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The job.
+        /// The job that the step applies to.
         job: ServiceName,
         /// The step to apply.
         step: JobStep,
@@ -263,11 +263,11 @@ pub enum Command {
     Release {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The singleton.
+        /// The singleton replica that has stopped.
         replica: ReplicaId,
         /// The name of the node.
         node: Name,
-        /// The evidence that it has stopped.
+        /// The evidence that the singleton has stopped, as shown in events.
         reason: String,
     },
     /// Adds events that change nothing else.
@@ -300,16 +300,16 @@ pub enum Command {
     Condition {
         /// The timestamp of the command.
         at: Timestamp,
-        /// The condition.
+        /// The machine condition to raise or clear.
         node_condition: NodeCondition,
-        /// The change.
+        /// The transition: raised, cleared or dropped.
         step: NodeConditionStep,
     },
     /// Records that an alert receiver was notified.
     Notified {
         /// The hash of the receiver's spec.
         receiver: Revision,
-        /// The conditions reported to it as firing.
+        /// The conditions that were sent to the receiver as firing alerts.
         firing: Vec<Condition>,
     },
     /// Changes local volumes.
@@ -384,7 +384,7 @@ pub enum RebalanceStep {
     Hold {
         /// The version of the state in which the capacity is free.
         seen: StateVersion,
-        /// The reservations.
+        /// The capacity reservations to activate.
         reservations: Vec<icefield_api::Reservation>,
     },
     /// Releases reservations.

@@ -11,7 +11,7 @@ use crate::count::count;
 pub enum JobEvent {
     /// A run that was due is skipped.
     Skipped {
-        /// The reason.
+        /// The reason why the run was skipped.
         reason: String,
     },
     /// A run began.
@@ -20,7 +20,7 @@ pub enum JobEvent {
         run: u64,
         /// The trigger of the run.
         cause: RunCause,
-        /// The revision.
+        /// The job revision that the run executes.
         revision: Revision,
     },
     /// An attempt failed, and the run may make another one.

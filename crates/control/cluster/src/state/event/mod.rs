@@ -46,7 +46,7 @@ pub struct EventRecord {
     pub number: u64,
     /// The time of the event.
     pub at: Timestamp,
-    /// The error bound of that time.
+    /// The maximum clock error of the event's timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Nanos>,
     /// The event itself.
@@ -68,28 +68,28 @@ pub enum EventDetails {
     Spec(SpecEvent),
     /// A rollout or a restart started, continued or ended.
     Rollout {
-        /// The service or base.
+        /// The service or base (shared NixOS configuration) being rolled out.
         subject: RolloutSubject,
         /// The event details.
         event: RolloutEvent,
     },
     /// A node switches to another system.
     System {
-        /// The node.
+        /// The node that the event is about.
         node: Name,
         /// The event details.
         event: SystemEvent,
     },
     /// A node joined, was lost, returned, was removed, or was cordoned or uncordoned.
     Node {
-        /// The node.
+        /// The node that the event is about.
         node: Name,
         /// The event details.
         event: NodeEvent,
     },
     /// A replica was placed, moved, restarted or removed.
     Placement {
-        /// The replica.
+        /// The replica that the event is about.
         replica: ReplicaId,
         /// The event details.
         event: PlacementEvent,
@@ -100,7 +100,7 @@ pub enum EventDetails {
     Rebalance(RebalanceEvent),
     /// A run of a job began, failed or ended.
     Job {
-        /// The job.
+        /// The job that the event is about.
         job: ServiceName,
         /// The event details.
         event: JobEvent,
@@ -111,7 +111,7 @@ pub enum EventDetails {
     Secret(SecretEvent),
     /// A machine's condition was raised or cleared.
     Condition {
-        /// The machine.
+        /// The server or node that has the condition.
         machine: Identity,
         /// The event details.
         event: NodeConditionEvent,
@@ -125,7 +125,7 @@ pub enum EventDetails {
     },
     /// A free-form event; see [`crate::Command::Note`].
     Note {
-        /// The kind.
+        /// The category of the event.
         kind: EventKind,
         /// The object that the event is about.
         subject: String,

@@ -10,9 +10,9 @@ use super::{EventDetails, reason_suffix};
 pub enum PlacementEvent {
     /// The replica was placed on a node.
     Placed {
-        /// The node.
+        /// The node that the replica is or was assigned to.
         node: Name,
-        /// The reason; may be empty.
+        /// The reason for the placement change; may be empty.
         reason: String,
     },
     /// The replica was moved to another node.
@@ -21,33 +21,33 @@ pub enum PlacementEvent {
         from: Name,
         /// The new node.
         to: Name,
-        /// The reason; may be empty.
+        /// The reason for the placement change; may be empty.
         reason: String,
     },
     /// The replica was replaced in place, with a new revision or new ports.
     Replaced {
-        /// The node.
+        /// The node that the replica is or was assigned to.
         node: Name,
-        /// The reason; may be empty.
+        /// The reason for the placement change; may be empty.
         reason: String,
     },
     /// The replica was removed from its node.
     Removed {
-        /// The node.
+        /// The node that the replica is or was assigned to.
         node: Name,
-        /// The reason; may be empty.
+        /// The reason for the placement change; may be empty.
         reason: String,
     },
     /// A user restarted the replica.
     Restarted {
-        /// Its node.
+        /// The node that runs the replica.
         node: Name,
     },
     /// A singleton's previous holder is guaranteed to have stopped it.
     Released {
-        /// The node.
+        /// The node that the replica is or was assigned to.
         node: Name,
-        /// The evidence that it has stopped.
+        /// The evidence that the singleton has stopped.
         reason: String,
     },
 }

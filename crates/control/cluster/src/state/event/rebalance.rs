@@ -39,7 +39,7 @@ pub enum RebalanceEvent {
     Released {
         /// The number of released reservations.
         released: u32,
-        /// The reason.
+        /// The reason why the reservations were released.
         cause: ReleaseCause,
     },
 }

@@ -10,7 +10,7 @@ use crate::state::RolloutTarget;
 pub enum RolloutEvent {
     /// The first rollout of a service started.
     First {
-        /// The revision.
+        /// The revision being rolled out.
         to: Revision,
     },
     /// A rollout started.
@@ -22,7 +22,7 @@ pub enum RolloutEvent {
     },
     /// A failed or undone rollout was retried.
     Retried {
-        /// The version.
+        /// The service revision or NixOS system that the rollout or rollback targets.
         to: RolloutTarget,
     },
     /// The dependencies of the service are ready, so its first replicas start.
@@ -38,28 +38,28 @@ pub enum RolloutEvent {
     Switched {
         /// The number of new replicas.
         replicas: u32,
-        /// Their revision.
+        /// The revision of the new replicas.
         revision: Revision,
     },
     /// All replicas or nodes have the new version.
     Done {
         /// The number of replicas or nodes.
         count: u64,
-        /// The version.
+        /// The service revision or NixOS system that the rollout or rollback targets.
         version: RolloutTarget,
     },
     /// All replicas or nodes have the earlier version again.
     RolledBack {
         /// The number of replicas or nodes.
         count: u64,
-        /// The version.
+        /// The service revision or NixOS system that the rollout or rollback targets.
         version: RolloutTarget,
     },
     /// A rollout failed.
     Failed {
         /// The version that failed.
         version: RolloutTarget,
-        /// The reason.
+        /// The reason for the failure.
         reason: String,
         /// The rollback target; `None` if there is no rollback.
         back_to: Option<RolloutTarget>,
@@ -89,7 +89,7 @@ pub enum RolloutEvent {
     },
     /// A restart failed.
     RestartFailed {
-        /// The reason.
+        /// The reason for the failure.
         reason: String,
     },
 }

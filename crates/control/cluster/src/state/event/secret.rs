@@ -9,7 +9,7 @@ use crate::state::{SecretId, TruncatedList};
 pub enum SecretEvent {
     /// A secret was created or updated.
     Set {
-        /// The secret.
+        /// The name and namespace of the secret.
         id: SecretId,
         /// The number of the new version.
         version: SecretVersion,
@@ -20,7 +20,7 @@ pub enum SecretEvent {
     },
     /// A secret was removed.
     Removed {
-        /// The secret.
+        /// The name and namespace of the secret.
         id: SecretId,
     },
     /// The cluster key was generated.
@@ -29,7 +29,7 @@ pub enum SecretEvent {
     KeyReplaced,
     /// A server was granted the cluster key.
     Granted {
-        /// The server.
+        /// The server that received the secrets encryption key.
         server: String,
     },
 }

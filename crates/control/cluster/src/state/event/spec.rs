@@ -19,7 +19,7 @@ pub enum SpecEvent {
     },
     /// A user scaled a service manually.
     Scaled {
-        /// The service.
+        /// The service that was scaled.
         service: ServiceName,
         /// The previous replica count.
         from: u32,
@@ -30,7 +30,7 @@ pub enum SpecEvent {
     },
     /// The manual scale was reset to the declared replica count.
     Unscaled {
-        /// The service.
+        /// The service that was scaled.
         service: ServiceName,
         /// The declared replica count.
         replicas: u32,
@@ -41,7 +41,7 @@ pub enum SpecEvent {
     Resized(SizeChange),
     /// Autoscaling resumed after a manual scale.
     Unpinned {
-        /// The service.
+        /// The service that was scaled.
         service: ServiceName,
     },
 }

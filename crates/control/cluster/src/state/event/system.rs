@@ -17,7 +17,7 @@ pub enum SystemEvent {
     Draining,
     /// The node runs the system and is healthy.
     Ready {
-        /// The system.
+        /// The store path of the NixOS system.
         system: StorePath,
         /// True if the node was uncordoned after its reboot.
         uncordoned: bool,
@@ -43,7 +43,7 @@ pub enum SystemEvent {
     },
     /// The node could not switch to the system.
     Failed {
-        /// The system.
+        /// The store path of the NixOS system.
         system: StorePath,
         /// The reason; may be empty.
         reason: String,

@@ -14,7 +14,7 @@ pub enum TrustEvent {
     Bootstrapped,
     /// A join token was created.
     JoinTokenCreated {
-        /// The token.
+        /// The ID of the join token.
         id: TokenId,
         /// The user who created it.
         by: String,
@@ -23,12 +23,12 @@ pub enum TrustEvent {
     },
     /// A join token was revoked.
     JoinTokenRevoked {
-        /// The token.
+        /// The ID of the join token.
         id: TokenId,
     },
     /// A machine joined.
     Joined {
-        /// The machine.
+        /// The server or node that the certificates belong to.
         machine: Identity,
         /// The join token that it used.
         token: TokenId,
@@ -40,17 +40,17 @@ pub enum TrustEvent {
     },
     /// The certificates of a machine were revoked.
     Revoked {
-        /// The machine.
+        /// The server or node that the certificates belong to.
         machine: Identity,
     },
     /// A user's SSH keys changed.
     SshKeysChanged {
-        /// The user.
+        /// The user whose credentials changed.
         user: Name,
     },
     /// A user was created and issued a token.
     UserCreated {
-        /// The user.
+        /// The user whose credentials changed.
         user: Name,
         /// The token's author.
         by: String,
@@ -59,12 +59,12 @@ pub enum TrustEvent {
     },
     /// A user's token was rotated.
     UserRotated {
-        /// The user.
+        /// The user whose credentials changed.
         user: Name,
     },
     /// The tokens of a user were revoked.
     UserRevoked {
-        /// The user.
+        /// The user whose credentials changed.
         user: Name,
     },
     /// The single sign-on configuration was replaced.

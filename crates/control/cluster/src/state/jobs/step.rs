@@ -40,7 +40,7 @@ pub enum JobStep {
     },
     /// Records the result of an attempt, as reported by its node.
     Ended {
-        /// The attempt.
+        /// The index of the attempt that finished.
         index: ReplicaIndex,
         /// True if it succeeded.
         succeeded: bool,
@@ -63,7 +63,7 @@ pub enum JobStep {
     Fail {
         /// The run number.
         run: u64,
-        /// The reason.
+        /// The reason why the run failed.
         reason: String,
     },
 }

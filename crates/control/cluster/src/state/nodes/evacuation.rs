@@ -15,7 +15,7 @@ use crate::state::{Effect, NotFound, Rejection, State};
 /// The node gets no new config meanwhile. So after a brief partition, its replicas are still running when the evacuation is reverted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
-    /// Their original assignments on the node.
+    /// The evacuated replicas' original assignments on the unreachable node.
     pub replicas: BTreeMap<ReplicaId, Assignment>,
 }
 

@@ -27,7 +27,7 @@ pub struct Reservations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseCause {
-    /// They have expired.
+    /// The reservations have expired.
     Expired,
     /// A running replica would otherwise be unplaced. All are released.
     Needed,
@@ -36,7 +36,7 @@ pub enum ReleaseCause {
 }
 
 impl Reservations {
-    /// True if there are none: planned, held or just claimed.
+    /// True if there are no planned, active or just-claimed reservations.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

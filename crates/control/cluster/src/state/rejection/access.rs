@@ -28,7 +28,7 @@ pub enum AccessRejection {
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
-        /// The service.
+        /// The service that the user tried to change.
         service: ServiceName,
         /// The service's namespace.
         namespace: Option<Name>,

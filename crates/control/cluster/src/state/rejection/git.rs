@@ -15,7 +15,7 @@ pub enum GitRejection {
     /// The user has reached the repository quota.
     #[error("quota of {limit} repositories reached; delete all branches of a repository to remove it")]
     Repositories {
-        /// The quota.
+        /// The quota that would be exceeded.
         limit: u32,
     },
     /// The user's pushes would exceed the storage quota.
@@ -25,19 +25,19 @@ pub enum GitRejection {
     Storage {
         /// The size with this push.
         needed: Bytes,
-        /// The quota.
+        /// The quota that would be exceeded.
         limit: Bytes,
     },
     /// The repository has reached the branch limit.
     #[error("limit of {limit} branches per repository reached; delete some")]
     Branches {
-        /// The limit.
+        /// The maximum number of branches per repository.
         limit: u32,
     },
     /// The team has reached the stack quota.
     #[error("the team's quota of {limit} stacks is reached; delete a branch that is no longer needed")]
     Stacks {
-        /// The quota.
+        /// The quota that would be exceeded.
         limit: u32,
     },
     /// The stack has no GitOps source.

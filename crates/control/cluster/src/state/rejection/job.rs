@@ -9,13 +9,13 @@ pub enum JobRejection {
     /// The job was removed from the spec.
     #[error("job {job} is no longer declared")]
     Undeclared {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
     },
     /// Only one run can be in progress.
     #[error("run {run} of job {job} is still in progress")]
     InProgress {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
         /// The run number.
         run: u64,
@@ -23,7 +23,7 @@ pub enum JobRejection {
     /// The run is for a revision that is no longer declared.
     #[error("job {job} is at revision {}, not {}", .declared.short(), .revision.short())]
     OtherRevision {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
         /// The declared revision.
         declared: Revision,
@@ -33,7 +33,7 @@ pub enum JobRejection {
     /// The run has finished, or its last attempt is still active.
     #[error("run {run} of job {job} cannot start another attempt now")]
     NoAttempt {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
         /// The run number.
         run: u64,
@@ -41,27 +41,27 @@ pub enum JobRejection {
     /// A node may still run an earlier attempt.
     #[error("{node} may still run {attempt}")]
     Held {
-        /// The attempt.
+        /// The replica ID of the job attempt.
         attempt: ReplicaId,
-        /// The node.
+        /// The node that may still run the attempt.
         node: Name,
     },
     /// An earlier attempt is still placed.
     #[error("an attempt of job {job} is still placed")]
     StillPlaced {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
     },
     /// The attempt has already finished.
     #[error("{attempt} has already finished")]
     AttemptEnded {
-        /// The attempt.
+        /// The replica ID of the job attempt.
         attempt: ReplicaId,
     },
     /// The run is over.
     #[error("run {run} of job {job} has already finished")]
     RunEnded {
-        /// The job.
+        /// The job named in the rejected command.
         job: ServiceName,
         /// The run number.
         run: u64,

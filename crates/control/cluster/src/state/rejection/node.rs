@@ -10,13 +10,13 @@ pub enum NodeRejection {
     /// The node's agent has never registered.
     #[error("node {node} is declared and has not joined yet; try again once its agent runs")]
     NotJoined {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
     },
     /// The node was removed from the cluster.
     #[error("node {node} was removed; restart its agent to rejoin")]
     Removed {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
     },
     /// An online node must be drained before it is removed.
@@ -25,7 +25,7 @@ pub enum NodeRejection {
         drained(*.draining, *.replicas)
     )]
     NotDrained {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
         /// True if it is being drained.
         draining: bool,
@@ -35,21 +35,21 @@ pub enum NodeRejection {
     /// The node does not belong to the base.
     #[error("node {node} does not belong to base {base}")]
     OtherBase {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
-        /// The base.
+        /// The base named in the rejected command.
         base: Name,
     },
     /// The node was never assigned a system, so it cannot roll back.
     #[error("node {node} has no system history")]
     NoSystem {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
     },
     /// The node has no earlier system that worked.
     #[error("node {node} has no known-good system to roll back to; see `icefield node history {node}`")]
     NoGoodSystem {
-        /// The node.
+        /// The node named in the rejected command.
         node: Name,
     },
 }

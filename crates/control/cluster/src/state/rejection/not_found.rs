@@ -11,22 +11,22 @@ pub enum NotFound {
     /// No spec was applied yet.
     #[error("no spec has been applied yet; run `icefield apply`")]
     Spec,
-    /// A service.
+    /// No service has this name.
     #[error("service {0} not found")]
     Service(ServiceName),
     /// A base whose nodes run a system.
     #[error("base {0} not found, or it declares no system")]
     Base(Name),
-    /// A job.
+    /// No job has this name.
     #[error("job {0} not found")]
     Job(ServiceName),
-    /// A node.
+    /// No node has this name.
     #[error("node {0} not found; `icefield node list` shows all nodes")]
     Node(Name),
-    /// A secret.
+    /// No secret has this name.
     #[error("secret {0} not found; `icefield secret list` shows all secrets")]
     Secret(SecretId),
-    /// A join token.
+    /// No join token has this ID.
     #[error("join token {0} not found; `icefield auth join-token list` shows all join tokens")]
     JoinToken(TokenId),
     /// A user with a token.

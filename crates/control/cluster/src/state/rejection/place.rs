@@ -9,23 +9,23 @@ pub enum PlaceRejection {
     /// One command changes a replica twice.
     #[error("invalid placement command: {replica} is changed twice")]
     ChangedTwice {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
     },
     /// A replica that is to be placed is on a node already.
     #[error("cannot place {replica}: it is already on {node}")]
     AlreadyPlaced {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
-        /// Its node.
+        /// The node that the replica is currently placed on.
         node: Name,
     },
     /// A replica is not on the node that the change expects.
     #[error("{replica} is on {}, not on {expected}", .node.as_ref().map_or("no node", Name::as_str))]
     Elsewhere {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
-        /// Its node.
+        /// The node that the replica is currently placed on.
         node: Option<Name>,
         /// The expected node.
         expected: Name,
@@ -33,7 +33,7 @@ pub enum PlaceRejection {
     /// The target node does not exist.
     #[error("cannot place {replica} on {node}: node not found")]
     NoSuchNode {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
         /// The target node.
         node: Name,
@@ -41,13 +41,13 @@ pub enum PlaceRejection {
     /// The replica is not declared.
     #[error("{replica} is not declared")]
     Undeclared {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
     },
     /// The replica's volumes are on another node.
     #[error("cannot place {replica} on {node}: its volumes pin it to {pinned_to}")]
     Pinned {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
         /// The target node.
         node: Name,
@@ -57,7 +57,7 @@ pub enum PlaceRejection {
     /// Another node may still run this singleton.
     #[error("cannot place {replica} on {node}: it is a singleton, and {holder} may still run it")]
     Held {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
         /// The target node.
         node: Name,
@@ -67,17 +67,17 @@ pub enum PlaceRejection {
     /// The service has no such revision.
     #[error("{replica} has no revision {}", .revision.short())]
     NoSuchRevision {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
-        /// The revision.
+        /// The unknown revision.
         revision: Revision,
     },
     /// A node cannot release a singleton that is still placed on it.
     #[error("cannot release {replica}: it is still placed on {node}")]
     StillPlaced {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
-        /// The node.
+        /// The node that the replica is still placed on.
         node: Name,
     },
     /// Only one rebalance can be in progress.
@@ -86,7 +86,7 @@ pub enum PlaceRejection {
     /// A rebalance only moves replicas.
     #[error("a rebalance can only move {replica}, not change it in place")]
     NotAMove {
-        /// The replica.
+        /// The replica whose placement change was rejected.
         replica: ReplicaId,
     },
 }

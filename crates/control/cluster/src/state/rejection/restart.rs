@@ -9,31 +9,31 @@ pub enum RestartRejection {
     /// The service is scaled to zero.
     #[error("{service} has no replicas; scale it up with `icefield service scale {service} N`")]
     NoReplicas {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// No replica of the service is on a node.
     #[error("no replica of {service} is placed, so there is nothing to restart")]
     NonePlaced {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// The replica is unplaced.
     #[error("{replica} is not placed, so there is nothing to restart")]
     NotPlaced {
-        /// The replica.
+        /// The replica that could not be restarted.
         replica: ReplicaId,
     },
     /// The service was removed from the spec.
     #[error("{service} is no longer declared; its replicas are stopping")]
     Undeclared {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// The service is being restarted.
     #[error("{service} is already restarting; `icefield rollout status {service}` shows the progress")]
     InProgress {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// The last rollout has failed and was not undone.
@@ -42,7 +42,7 @@ pub enum RestartRejection {
          `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutFailed {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// A rollout is paused.
@@ -51,7 +51,7 @@ pub enum RestartRejection {
          `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutPaused {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// A rollout is baking or awaiting promotion.
@@ -59,7 +59,7 @@ pub enum RestartRejection {
         "a rollout of {service} is baking or awaiting promotion; `icefield service restart {service}/N` restarts one replica at once"
     )]
     RolloutHeld {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
     /// A rollout is replacing the replicas anyway.
@@ -68,7 +68,7 @@ pub enum RestartRejection {
          one replica at once"
     )]
     RollingOut {
-        /// The service.
+        /// The service that could not be restarted.
         service: ServiceName,
     },
 }

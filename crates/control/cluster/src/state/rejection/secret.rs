@@ -13,7 +13,7 @@ pub enum SecretRejection {
     /// The maximum number of secrets has been reached.
     #[error("limit of {limit} secrets reached; remove some (`icefield secret remove NAME`)")]
     TooMany {
-        /// The limit.
+        /// The maximum number of secrets.
         limit: u64,
     },
     /// Services or jobs use the secret.

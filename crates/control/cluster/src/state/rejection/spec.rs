@@ -33,13 +33,13 @@ pub enum SpecRejection {
     /// A daemon cannot be scaled.
     #[error("{service} is a daemon and cannot be scaled: it runs one replica on every eligible node")]
     ScaledDaemon {
-        /// The service.
+        /// The service that the user tried to scale.
         service: ServiceName,
     },
     /// The service has no manual scale to reset.
     #[error("{service} is not scaled manually: it has the {replicas} of its spec")]
     NotScaled {
-        /// The service.
+        /// The service that the user tried to scale.
         service: ServiceName,
         /// Its number of replicas.
         replicas: u32,

@@ -62,7 +62,7 @@ pub enum TrustRejection {
         "all {count} names of pool {pool} are taken; raise its count, or free one with `icefield node remove NAME`"
     )]
     PoolFull {
-        /// The pool.
+        /// The node pool that is full.
         pool: Name,
         /// Its number of nodes.
         count: u32,
@@ -111,7 +111,7 @@ pub enum TrustRejection {
     /// The maximum number of join tokens has been reached.
     #[error("limit of {limit} join tokens reached; revoke unused ones")]
     TooManyJoinTokens {
-        /// The limit.
+        /// The maximum number allowed per cluster.
         limit: u64,
     },
     /// The join token's TTL is out of range.
@@ -129,7 +129,7 @@ pub enum TrustRejection {
     /// The maximum number of users has been reached.
     #[error("limit of {limit} users reached; revoke unused tokens")]
     TooManyUsers {
-        /// The limit.
+        /// The maximum number allowed per cluster.
         limit: u64,
     },
     /// An admin cannot be restricted to namespaces.

@@ -30,7 +30,7 @@ pub struct Secrets {
 /// The cluster key in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRecord {
-    /// Its id.
+    /// The ID of the secrets encryption key.
     pub id: KeyId,
     /// The sealed key of each server.
     pub granted: BTreeMap<String, Grant>,

@@ -18,7 +18,7 @@ use crate::state::{Effect, NotFound, Rejection, SecretRejection, State};
 pub enum SecretStep {
     /// Creates or updates a secret.
     Set {
-        /// The secret.
+        /// The name and namespace of the secret.
         id: SecretId,
         /// The value. The step is rejected if it is not sealed with the current cluster key.
         sealed: Sealed,
@@ -27,21 +27,21 @@ pub enum SecretStep {
     },
     /// Removes a secret.
     Remove {
-        /// The secret.
+        /// The name and namespace of the secret.
         id: SecretId,
         /// True to remove it even if services or jobs use it.
         force: bool,
     },
     /// Records a server's public key.
     Public {
-        /// The server.
+        /// The name of the server that the key is for.
         server: String,
-        /// Its key.
+        /// The server's public key.
         public: PublicKey,
     },
     /// Grants a server the cluster key.
     Grant {
-        /// The server.
+        /// The name of the server that the key is for.
         server: String,
         /// The id of the key. The step is rejected if the cluster has another key by now.
         key: KeyId,

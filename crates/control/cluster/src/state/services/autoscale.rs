@@ -16,13 +16,13 @@ use crate::state::{Effect, State};
 /// A change of one service's number of replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaChange {
-    /// The service.
+    /// The service to scale.
     pub service: ServiceName,
     /// The replica count that the decision was based on.
     pub from: u32,
     /// The new replica count.
     pub to: u32,
-    /// The reason.
+    /// The autoscaler's reason for the change.
     pub reason: ScaleReason,
 }
 

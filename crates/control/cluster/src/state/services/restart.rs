@@ -15,7 +15,7 @@ use crate::state::{Effect, NotFound, Rejection, RestartRejection, RolloutSubject
 /// which is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
-    /// The time when that rollout ended.
+    /// The end time of the last rollout before this restart.
     pub ended: Option<Timestamp>,
 }
 

@@ -19,7 +19,7 @@ pub struct Rollout {
     pub from: Option<Revision>,
     /// The new revision.
     pub to: Revision,
-    /// The state.
+    /// The rollout's overall status, such as done, failed or rolled back.
     pub state: RolloutState,
     /// The phase, while the rollout is in progress.
     pub phase: RolloutPhase,

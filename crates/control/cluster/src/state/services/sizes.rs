@@ -33,13 +33,13 @@ pub struct ChosenSizes {
 /// A change of a service's desired size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeChange {
-    /// The service.
+    /// The service to resize.
     pub service: ServiceName,
     /// The size that the change was decided from.
     pub from: Size,
     /// The new size.
     pub to: Size,
-    /// The reason.
+    /// The autoscaler's reason for the resize.
     pub reason: ResizeReason,
 }
 

@@ -60,7 +60,7 @@ fn changed_services(before: Option<&Spec>, after: &Spec) -> Vec<ServiceName> {
 
 /// The maximum number of past specs to retain.
 const MAX_SPECS: usize = 20;
-/// Their maximum total JSON size in bytes. Every snapshot contains them.
+/// The maximum total JSON size of the retained specs, in bytes. Every snapshot contains them.
 const MAX_BYTES: u64 = 4 << 20;
 
 /// The newest past specs, oldest first, with the replica counts of their files. Successive versions with the same
@@ -71,7 +71,7 @@ pub struct RetainedSpecs(VecDeque<RetainedSpec>);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RetainedSpec {
-    /// The state version that applied it.
+    /// The state version at which the spec was applied.
     version: StateVersion,
     /// Its size as JSON, in bytes.
     bytes: u64,
@@ -79,7 +79,7 @@ struct RetainedSpec {
 }
 
 impl RetainedSpecs {
-    /// Returns true if there are none.
+    /// Returns true if no past spec is retained.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

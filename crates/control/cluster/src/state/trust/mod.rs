@@ -42,7 +42,7 @@ pub struct Trust {
     /// The phase of the rotation in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
-    /// The earliest time for the end of the first phase.
+    /// The earliest time at which a CA rotation may leave its first phase, which distributes the new CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread_until: Option<Timestamp>,
     /// The join tokens.

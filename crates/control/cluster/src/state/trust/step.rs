@@ -58,7 +58,7 @@ pub enum TrustStep {
     },
     /// Records the certificate that a machine uses and the bundle that it has.
     Report {
-        /// The machine.
+        /// The server or node that this step applies to.
         identity: Identity,
         /// The CA of the certificate that it uses.
         authority: Fingerprint,
@@ -72,26 +72,26 @@ pub enum TrustStep {
     },
     /// Records the key of a machine whose key was unknown.
     Pin {
-        /// The machine.
+        /// The server or node that this step applies to.
         identity: Identity,
-        /// Its key.
+        /// The machine's public key to pin.
         key: KeyPin,
     },
     /// Revokes the certificates of a machine.
     Forget {
-        /// The machine.
+        /// The server or node that this step applies to.
         identity: Identity,
     },
     /// Creates a user with a token.
     CreateUser {
-        /// The user.
+        /// The name of the user that this step applies to.
         name: Name,
         /// The user's role, namespaces and token.
         record: UserRecord,
     },
     /// Rotates a user's token.
     RotateUser {
-        /// The user.
+        /// The name of the user that this step applies to.
         name: Name,
         /// The new token.
         token: Secret,
@@ -101,14 +101,14 @@ pub enum TrustStep {
     },
     /// Replaces the SSH keys of a user.
     SetSshKeys {
-        /// The user.
+        /// The name of the user that this step applies to.
         name: Name,
-        /// The keys.
+        /// The user's new SSH public keys.
         keys: BTreeSet<SshKey>,
     },
     /// Revokes the tokens of a user.
     RevokeUser {
-        /// The user.
+        /// The name of the user that this step applies to.
         name: Name,
     },
     /// Replaces the single sign-on configuration.
@@ -127,12 +127,12 @@ pub enum TrustStep {
     Rotate {
         /// The new CA.
         authority: Box<CaRecord>,
-        /// The earliest time for the end of the first phase.
+        /// The earliest time at which the rotation may leave its first phase, which distributes the new CA.
         until: Timestamp,
     },
     /// Ends a phase of the rotation.
     Advance {
-        /// The phase.
+        /// The CA rotation phase to complete.
         phase: RotationPhase,
         /// The machines that are no longer waited for.
         without: Vec<Identity>,

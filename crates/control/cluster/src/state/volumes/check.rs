@@ -21,7 +21,7 @@ pub enum VolumeSpecError {
         .owner.service
     )]
     Dropped {
-        /// The owner.
+        /// The replica or job that owns the volume.
         owner: VolumeOwner,
         /// The volume's key.
         key: Name,
@@ -34,11 +34,11 @@ pub enum VolumeSpecError {
          can adopt it"
     )]
     InUse {
-        /// The service that claims it.
+        /// The service that claims the named volume.
         service: ServiceName,
         /// The volume's name.
         name: Name,
-        /// The service that has it.
+        /// The service that currently owns the volume.
         owner: ServiceName,
     },
     /// A replica claims a named volume, and has other data.
@@ -47,11 +47,11 @@ pub enum VolumeSpecError {
          {owner}`"
     )]
     HasOwn {
-        /// The replica that claims it.
+        /// The replica that claims the named volume.
         owner: VolumeOwner,
         /// The volume's name.
         name: Name,
-        /// The replica that has it.
+        /// The replica that currently owns the volume.
         former: VolumeOwner,
     },
     /// A service claims a named volume under another key.
@@ -59,11 +59,11 @@ pub enum VolumeSpecError {
         "the volume {name:?} has the key {key:?}, and {service} declares another; write volumes = {{\"{key}\": …}}"
     )]
     OtherKey {
-        /// The service that claims it.
+        /// The service that claims the named volume.
         service: ServiceName,
         /// The volume's name.
         name: Name,
-        /// Its key.
+        /// The volume's existing key in `volumes`.
         key: Name,
     },
     /// A service or job with volumes is added to a namespace with too many orphaned ones.

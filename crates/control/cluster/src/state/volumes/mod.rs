@@ -44,9 +44,9 @@ type StoredTable = Vec<(VolumeOwner, Vec<VolumeRecord>)>;
 /// The copy of a volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
-    /// The volume.
+    /// The ID of the volume, shared by all its copies.
     pub id: VolumeId,
-    /// The node.
+    /// The node that stores this copy.
     pub node: Name,
     /// The epoch that the copy has, or gets by its preparation.
     pub epoch: Epoch,
@@ -83,7 +83,7 @@ pub enum Usage {
     Orphaned {
         /// The time at which it was orphaned.
         since: Timestamp,
-        /// The reason.
+        /// The reason why the volume was orphaned.
         reason: OrphanReason,
     },
     /// An operator has asked for its deletion.

@@ -19,7 +19,7 @@ use crate::state::{Effect, Rejection, State, VolumeRejection};
 pub enum VolumeStep {
     /// Releases an owner's volumes; the data stays on its node. The owner gets empty volumes.
     Release {
-        /// The owner.
+        /// The replica or job that owns the volumes.
         owner: VolumeOwner,
     },
     /// Chooses the copies on one node as their owner's data, and releases the others.
@@ -30,25 +30,25 @@ pub enum VolumeStep {
     Remove(VolumeRemoval),
     /// Begins to move a replica's volumes to another node.
     Move {
-        /// The owner.
+        /// The replica or job that owns the volumes.
         owner: VolumeOwner,
         /// The destination node.
         node: Name,
     },
     /// Completes a move once the destination has a copy of each volume.
     CompleteMove {
-        /// The replica.
+        /// The replica whose volumes are being moved.
         replica: ReplicaId,
         /// The [`super::VolumeMove::number`].
         number: StateVersion,
     },
     /// Aborts a move.
     AbortMove {
-        /// The replica.
+        /// The replica whose volumes are being moved.
         replica: ReplicaId,
         /// The [`super::VolumeMove::number`].
         number: StateVersion,
-        /// The reason.
+        /// The reason why the move is aborted.
         reason: MoveAbort,
     },
     /// Records what nodes report about their disks.
