@@ -110,7 +110,7 @@ fn after_two_days_the_forecast_scales_up_before_the_peak() {
     }
     wait_for("a forecast", || {
         std::thread::sleep(std::time::Duration::from_millis(500));
-        events(&environment).contains("the forecast expects the load to need them within")
+        events(&environment).contains("the load is forecast to need the extra replicas within")
     });
     // Each change of the replica count makes a plan stale, and there is nothing to reserve during a peak.
     wait_for("room for the next rush", || {

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 fn stored() -> StorePath {
-    format!("{}/{}-package", StorePath::PACKAGES, "0".repeat(32)).parse().unwrap()
+    format!("{}/{}-package", StorePath::PACKAGE_STORE_DIR, "0".repeat(32)).parse().unwrap()
 }
 
 fn packages() -> PackageFiles {

@@ -200,6 +200,6 @@ pub(crate) fn unit(version: &str, cpu: u64) -> Unit {
 }
 
 pub(crate) fn service(replicas: u32, unit: Unit) -> Service {
-    let update = Update::timed(Millis::new(500), Millis::new(20_000));
+    let update = Update::with_timing(Millis::new(500), Millis::new(20_000));
     Service { rules: Rules::default(), update, ..Service::new(replicas, unit) }
 }

@@ -75,7 +75,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     wait_for("the events", || {
         let events = environment.ok(["events", "--kind", "mesh"]);
         events.contains(r#"allow("other", to = "db")"#)
-            && events.contains(r#"refused GET /v2/* from web; this allows it: allow("web", to = "api", methods = ["GET"], paths = ["/v2/*"])"#)
+            && events.contains(r#"refused GET /v2/* from web; to allow the call, add the mesh rule allow("web", to = "api", methods = ["GET"], paths = ["/v2/*"])"#)
     });
     let headers = json!({"X-Forwarded-For": "192.0.2.1", "X-Request-Timeout-Ms": "9000"});
     let seen = &calls(&web, &json!({"to": "api", "path": "/v1/a", "headers": headers}))[0].1;

@@ -51,9 +51,9 @@ impl Project<'_> {
         let value = |class: &super::Manifest| class.yaml.at("value").as_text().parse::<i32>().unwrap_or(0);
         let classes = self.all("PriorityClass");
         let Some(own) = classes.clone().find(|class| class.name == name).map(value) else {
-            return if name.starts_with("system-") { (*Service::PRIORITIES.end()).into() } else { 0 };
+            return if name.starts_with("system-") { (*Service::PRIORITY_RANGE.end()).into() } else { 0 };
         };
-        if classes.clone().all(|class| Service::PRIORITIES.contains(&value(class))) {
+        if classes.clone().all(|class| Service::PRIORITY_RANGE.contains(&value(class))) {
             return own.into();
         }
         let between = classes

@@ -42,7 +42,7 @@ impl Totals {
                 }
                 ("_bucket", Some(bound)) if !is_error => {
                     *self.buckets.entry(bound.to_bits()).or_default() += value;
-                    if self.buckets.len() > ServiceSample::BUCKETS {
+                    if self.buckets.len() > ServiceSample::MAX_HISTOGRAM_BUCKETS {
                         self.buckets.pop_first();
                     }
                 }
@@ -54,7 +54,7 @@ impl Totals {
             && !IGNORED_PREFIXES.iter().any(|start| name.starts_with(start))
         {
             self.values.entry(name.to_owned()).or_insert((kind, 0.0)).1 += value;
-            if self.values.len() > ServiceSample::VALUES {
+            if self.values.len() > ServiceSample::MAX_CUSTOM_METRICS {
                 self.values.pop_last();
             }
         }
@@ -112,12 +112,12 @@ pub fn add_sample(sum: &mut ServiceSample, more: ServiceSample) {
     let mut bounds: Vec<f64> = sum.buckets.iter().chain(&more.buckets).map(|(bound, _)| *bound).collect();
     bounds.sort_by(f64::total_cmp);
     bounds.dedup();
-    let bounds = bounds.split_off(bounds.len().saturating_sub(ServiceSample::BUCKETS));
+    let bounds = bounds.split_off(bounds.len().saturating_sub(ServiceSample::MAX_HISTOGRAM_BUCKETS));
     sum.buckets = bounds.into_iter().map(|bound| (bound, within(sum, bound) + within(&more, bound))).collect();
     for (name, value) in more.values {
         *sum.values.entry(name).or_default() += value;
     }
-    while sum.values.len() > ServiceSample::VALUES {
+    while sum.values.len() > ServiceSample::MAX_CUSTOM_METRICS {
         sum.values.pop_last();
     }
     sum.values.retain(|_, value| value.is_finite());
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn absurd_metrics_stay_small_and_finite() {
         let many: String = (0..400).map(|n| format!("m{n} 1e308\nm{n} 1e308\n")).collect();
-        assert_eq!(scrape(&many).values.len(), ServiceSample::VALUES);
+        assert_eq!(scrape(&many).values.len(), ServiceSample::MAX_CUSTOM_METRICS);
         let absurd = scrape(&format!(
             "{many}# TYPE rpc histogram\nrpc_count 1e308\nrpc_count 1e308\nrpc_bucket{{le=\"NaN\"}} -1\n"
         ));

@@ -178,7 +178,7 @@ impl EndpointTable {
             (service, revision)
         };
         let services = services.into_iter().chain(self.lists.keys().cloned()).map(known);
-        let services: BTreeMap<_, _> = services.take(EndpointWatch::SERVICES).collect();
+        let services: BTreeMap<_, _> = services.take(EndpointWatch::MAX_SERVICES).collect();
         EndpointWatch { directory: Some(self.directory), services, ..EndpointWatch::default() }
     }
 

@@ -38,7 +38,7 @@ impl Default for StoreDir {
 impl StoreDir {
     /// Returns the logical store directory of packages.
     pub fn packages() -> Self {
-        Self(icefield_spec::StorePath::PACKAGES.into())
+        Self(icefield_spec::StorePath::PACKAGE_STORE_DIR.into())
     }
 
     /// Parses a path in this directory, or a path below one: `/nix/store/HASH-hello/bin/hello` gives `HASH-hello`.

@@ -6,7 +6,7 @@ use icefield_placement::Exclusion;
 use icefield_spec::Name;
 
 /// The maximum number of remaining replicas that are named while a drain is followed.
-pub const MAX_LISTED_SERVICES: usize = 12;
+pub const MAX_NAMED: usize = 12;
 
 /// Describes an unfinished drain: the remaining replicas, then what blocks their eviction.
 pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
@@ -14,9 +14,9 @@ pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
     if replicas.is_empty() {
         return vec!["all replicas evicted; waiting for them to stop".to_owned()];
     }
-    let mut names: Vec<String> = replicas.iter().take(MAX_LISTED_SERVICES).map(|row| row.replica.to_string()).collect();
-    if replicas.len() > MAX_LISTED_SERVICES {
-        names.push(format!("… {} more", replicas.len() - MAX_LISTED_SERVICES));
+    let mut names: Vec<String> = replicas.iter().take(MAX_NAMED).map(|row| row.replica.to_string()).collect();
+    if replicas.len() > MAX_NAMED {
+        names.push(format!("… {} more", replicas.len() - MAX_NAMED));
     }
     let kept = replicas.iter().filter(|row| match &row.outcome {
         DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
@@ -24,7 +24,7 @@ pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
         DrainOutcome::Stays { .. } | DrainOutcome::Completes => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
-    lines.extend(kept.take(MAX_LISTED_SERVICES).map(|row| format!("{} {}", row.replica, outcome(&report.node, row))));
+    lines.extend(kept.take(MAX_NAMED).map(|row| format!("{} {}", row.replica, outcome(&report.node, row))));
     lines
 }
 

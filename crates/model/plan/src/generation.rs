@@ -40,7 +40,7 @@ impl Generation {
     }
 
     /// Restores the omitted units from `before`. Returns `None` if the result does not match the hash.
-    pub fn completed(mut self, before: &Self) -> Option<Self> {
+    pub fn restore_omitted_units(mut self, before: &Self) -> Option<Self> {
         let sent = self.config.units.len();
         for planned in self.config.replicas.values() {
             if let Entry::Vacant(missing) = self.config.units.entry(planned.revision) {

@@ -193,7 +193,7 @@ pub(crate) fn spawn_connection(
     peer: IpAddr,
 ) -> Option<JoinHandle<()>> {
     let table = proxy.table();
-    if &**port == Mesh::OUTBOUND {
+    if &**port == Mesh::OUTBOUND_PORT_NAME {
         // All callers share the node's address, so the per-client limit is keyed by the target service.
         let target = mesh::original_destination(&socket, &table.mesh)?;
         let slot = proxy.connections.take((*target.ip()).into(), &table.gateway)?;

@@ -90,7 +90,7 @@ fn declare(version: &str, replicas: u32, nodes: u32, at_once: u32) -> Result<Spe
     let mut unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(64 << 20));
     unit.ports.insert(Name::new("http")?, Port::Dynamic);
     let millis = |time: Duration| Millis::new(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-    let update = Update { max_unavailable: at_once, ..Update::timed(millis(HEALTHY_FOR), Millis::new(120_000)) };
+    let update = Update { max_unavailable: at_once, ..Update::with_timing(millis(HEALTHY_FOR), Millis::new(120_000)) };
     let rules = Rules { spread: vec![Spread::over("node")], ..Rules::default() };
     spec.services.insert("web".parse()?, Service { update, rules, ..Service::new(replicas, unit) });
     Ok(spec)

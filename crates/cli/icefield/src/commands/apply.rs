@@ -82,7 +82,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
-        let part = request.part().cloned();
+        let part = request.stack_name().cloned();
         let scope =
             RolloutScope { part: part.as_ref(), only: &spec_args.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
@@ -96,7 +96,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             selection.explain();
         }
         // A file that now declares the manually scaled count clears the override. That must be applied, even though no replica changes.
-        let resets_scale = report.scaled.iter().any(PlannedScale::ends);
+        let resets_scale = report.scaled.iter().any(PlannedScale::clears_override);
         if report.changes.is_empty() && report.unplaced.is_empty() && !resets_scale {
             // Backups do not include packages, so a restored cluster needs them uploaded again.
             send_packages(&client, &request.spec, &arguments.build).await?;
@@ -122,7 +122,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             expect.plan = None;
         }
         send_packages(&client, &request.spec, &arguments.build).await?;
-        let parent = std::env::var(icefield_api::TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
+        let parent = std::env::var(icefield_api::TraceParent::ENV_VAR).ok().and_then(|text| text.parse().ok());
         let applied = client.apply_traced(&request, parent).await?;
         applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
         if arguments.no_wait {

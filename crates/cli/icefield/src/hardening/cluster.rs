@@ -158,7 +158,7 @@ mod tests {
             revision: None,
             outcome: text(),
         };
-        AuditEntry::following(None, facts)
+        AuditEntry::chained_to(None, facts)
     }
 
     fn facts() -> ClusterFacts {

@@ -43,7 +43,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
 #[cfg(test)]
 mod tests {
     use icefield_api::{DrainWait, DrainedReplica, NodeState, PinReason, ReplicaMove};
-    use icefield_fleet::drain::{MAX_LISTED_SERVICES, drain_remaining};
+    use icefield_fleet::drain::{MAX_NAMED, drain_remaining};
     use icefield_placement::Exclusion;
     use insta::assert_snapshot;
 
@@ -101,7 +101,7 @@ mod tests {
         let many: Vec<_> = many.collect();
         let lines =
             drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));
-        assert_eq!(lines.len(), 1 + MAX_LISTED_SERVICES);
+        assert_eq!(lines.len(), 1 + MAX_NAMED);
         assert!(lines[0].starts_with("50 replicas left: web/0, ") && lines[0].ends_with(", … 38 more"), "{}", lines[0]);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
         let mut checked = String::new();
         if let Some(report) = report {
             applied.extend(report.applied.as_ref().map(|commit| commit.short()));
-            let words = style(report.outcome.words());
+            let words = style(report.outcome.label());
             state = match report.outcome {
                 SyncOutcome::InSync | SyncOutcome::Healed => words.green(),
                 SyncOutcome::Drifted => words.yellow(),

@@ -17,7 +17,7 @@ pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {
 pub(super) fn planned_scale(planned: &PlannedScale) -> String {
     let PlannedScale { service, scale, file } = planned;
     let attribution = attribution(scale);
-    match planned.ends() {
+    match planned.clears_override() {
         true => format!(
             "{service}: reverts to the file's {}; it was scaled to {}{attribution}, when the file said {}",
             count((*file).into(), "replica"),

@@ -72,7 +72,7 @@ impl Forecasts {
         let size = Size { cpu: like.cpu, memory: like.memory };
         placeholders.0.extend(indexes.iter().map(|index| (ReplicaId::new(name.clone(), *index), size)));
         // With the lowest priority they evict nothing.
-        let priority = *Service::PRIORITIES.start();
+        let priority = *Service::PRIORITY_RANGE.start();
         demands.push(Demand { indexes, priority, pins: BTreeMap::new(), ..like.clone() });
     }
 }

@@ -107,7 +107,7 @@ impl JobView<'_> {
             return self.corrected(schedule, next);
         }
         // One run makes up for all that were missed while there was no leader.
-        let due = schedule.timetable().ok()?.after(self.now)?;
+        let due = schedule.timetable().ok()?.next_run_after(self.now)?;
         if self.record.next.is_none() {
             return Some(JobStep::Next { due, skips: None });
         }
@@ -132,10 +132,10 @@ impl JobView<'_> {
             return None;
         }
         let timetable = schedule.timetable().ok()?;
-        if timetable.after(self.now + MAX_SKEW)? >= next {
+        if timetable.next_run_after(self.now + MAX_SKEW)? >= next {
             return None;
         }
-        Some(JobStep::Next { due: timetable.after(self.now)?, skips: None })
+        Some(JobStep::Next { due: timetable.next_run_after(self.now)?, skips: None })
     }
 
     fn continues_run(&self, run: &JobRun) -> Option<JobStep> {

@@ -248,7 +248,7 @@ fn overdue_job(job: &JobStatus, now: Timestamp) -> Option<Condition> {
     let is_pending = run.open().is_some_and(|attempt| attempt.node.is_none() && now - attempt.began >= MAX_PENDING);
     let what = if is_pending {
         job.message.as_deref().unwrap_or("fits on no node")
-    } else if job.schedule.as_ref()?.timetable().ok()?.after(run.requested)? <= now {
+    } else if job.schedule.as_ref()?.timetable().ok()?.next_run_after(run.requested)? <= now {
         "has not finished, and the next one was skipped"
     } else {
         return None;

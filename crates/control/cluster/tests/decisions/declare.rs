@@ -18,7 +18,7 @@ pub(crate) fn unit(version: &str) -> Unit {
 
 /// Returns a service that rolls out one replica at a time. Each must be healthy for a second, within ten.
 pub(crate) fn service(version: &str, replicas: u32) -> Service {
-    let update = Update::timed(Millis::new(1_000), Millis::new(10_000));
+    let update = Update::with_timing(Millis::new(1_000), Millis::new(10_000));
     let rules = Rules { spread: vec![Spread::over("node")], ..Rules::default() };
     Service { rules, update, ..Service::new(replicas, unit(version)) }
 }

@@ -97,8 +97,8 @@ mod tests {
             revision: None,
             outcome: "done".into(),
         };
-        let first = Arc::new(AuditEntry::following(None, facts.clone()));
-        let second = Arc::new(AuditEntry::following(Some(&first), facts));
+        let first = Arc::new(AuditEntry::chained_to(None, facts.clone()));
+        let second = Arc::new(AuditEntry::chained_to(Some(&first), facts));
         append(&path, &[first, second]).unwrap();
         assert_eq!(last_number(&path), 2);
         let whole = fs::read(&path).unwrap();

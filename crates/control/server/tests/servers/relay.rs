@@ -40,7 +40,7 @@ fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
         let before = GenerationNumber::new(whole.number.get() - 1);
         let (short, _) = plan(before, whole.known_units(), TIMEOUT).await.unwrap();
         assert!(short.config.units.is_empty() && !whole.config.units.is_empty());
-        assert_eq!(short.completed(&whole).as_ref(), Some(&whole));
+        assert_eq!(short.restore_omitted_units(&whole).as_ref(), Some(&whole));
         assert_eq!(plan(whole.number, String::new(), Duration::from_millis(300)).await, None);
     });
 }

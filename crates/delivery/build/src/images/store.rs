@@ -91,7 +91,7 @@ impl<'a> ImageStore<'a> {
             return Ok(path);
         }
         let directory = self.scratch()?;
-        let file = directory.path().join(ImageFiles::BLOB);
+        let file = directory.path().join(ImageFiles::BLOB_FILE_NAME);
         write(&file)?;
         if let Some(digest) = digest {
             verify(digest, Hash::read(File::open(&file)?)?)?;

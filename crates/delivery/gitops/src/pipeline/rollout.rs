@@ -110,7 +110,7 @@ impl Pipeline<'_> {
     ) -> Result<Option<CommandError>, CommandError> {
         let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
-        let scope = RolloutScope { part: request.part(), only: &changed, allow_unplaced: false };
+        let scope = RolloutScope { part: request.stack_name(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
         let mut statuses = StatusFollower::new(self.client);
         let mut told = BTreeSet::new();
@@ -156,7 +156,7 @@ impl Pipeline<'_> {
         }
         let mut status = self.client.status(None, NO_WAIT).await?;
         RolloutScope { only: &[], ..scope }.restrict(&mut status);
-        let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
+        let name = request.stack_name().map_or_else(|| "the fleet".into(), ToString::to_string);
         let state = match &request.stack {
             _ if request.spec.workloads().is_empty() => "is stopped",
             Some(stack) if stack.withdraws => "is rolled back",

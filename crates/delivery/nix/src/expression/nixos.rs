@@ -195,7 +195,7 @@ fn service_modules(modules: &[NixModule]) -> (Files, String) {
 /// Lists the fixed TCP ports that a node's firewall would filter. Those of containers are forwarded past it.
 fn fixed_ports(spec: &Spec) -> String {
     let units = spec.services.values().map(|service| &service.unit);
-    let on_node = units.filter(|unit| unit.run.published().is_none() || unit.run.vm().is_some());
+    let on_node = units.filter(|unit| unit.run.published_ports().is_none() || unit.run.vm().is_some());
     let ports = on_node.flat_map(|unit| unit.ports.values()).filter(|port| !matches!(port, Port::Udp(_)));
     let numbers: BTreeSet<u16> = ports.filter_map(|port| port.number()).collect();
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")

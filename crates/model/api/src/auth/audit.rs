@@ -65,7 +65,7 @@ pub enum AuditChainError {
 
 impl AuditEntry {
     /// Creates the entry that follows `last`, or the first one.
-    pub fn following(last: Option<&Self>, facts: AuditRecord) -> Self {
+    pub fn chained_to(last: Option<&Self>, facts: AuditRecord) -> Self {
         let (number, before) = last.map_or((1, None), |last| (last.number + 1, Some(last.hash)));
         let hash = Self::hash_of(number, &facts, before);
         Self { number, facts, before, hash }
@@ -116,7 +116,7 @@ mod tests {
     fn chain(count: u64) -> Vec<AuditEntry> {
         let mut entries: Vec<AuditEntry> = Vec::new();
         for at in 0..count {
-            entries.push(AuditEntry::following(entries.last(), facts(at)));
+            entries.push(AuditEntry::chained_to(entries.last(), facts(at)));
         }
         entries
     }
@@ -146,7 +146,7 @@ mod tests {
         let mut forged = chain(5);
         let mut other = facts(2);
         other.actor = "user eve".into();
-        forged[2] = AuditEntry::following(Some(&forged[1].clone()), other);
+        forged[2] = AuditEntry::chained_to(Some(&forged[1].clone()), other);
         assert_eq!(AuditEntry::verify(&forged), Err(AuditChainError::Unlinked { before: 3, number: 4 }));
     }
 }

@@ -115,7 +115,7 @@ pub enum SyncOutcome {
 
 impl SyncOutcome {
     /// Returns a human-readable label.
-    pub const fn words(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::InSync => "in sync",
             Self::Healed => "healed",

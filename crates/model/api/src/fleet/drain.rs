@@ -29,7 +29,7 @@ impl DrainReport {
     }
 
     /// Returns the replicas whose data is on the node. They are down until the node is uncordoned.
-    pub fn down(&self) -> impl Iterator<Item = &ReplicaId> {
+    pub fn unavailable_replicas(&self) -> impl Iterator<Item = &ReplicaId> {
         let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { reason: PinReason::Volumes };
         self.replicas.iter().filter(down).map(|row| &row.replica)
     }

@@ -57,10 +57,10 @@ pub struct ServiceSample {
     /// The number of requests that have failed.
     pub errors: f64,
     /// The cumulative latency histogram of successful requests: ascending upper bounds in seconds, each with its count.
-    #[serde(default, deserialize_with = "bounded::first::<_, _, { ServiceSample::BUCKETS }>")]
+    #[serde(default, deserialize_with = "bounded::first::<_, _, { ServiceSample::MAX_HISTOGRAM_BUCKETS }>")]
     pub buckets: Vec<(f64, f64)>,
     /// The sums of its gauges, and the increases per second of its counters, by name.
-    #[serde(default, deserialize_with = "bounded::map::<_, _, _, { ServiceSample::VALUES }>")]
+    #[serde(default, deserialize_with = "bounded::map::<_, _, _, { ServiceSample::MAX_CUSTOM_METRICS }>")]
     pub values: BTreeMap<String, f64>,
     /// The error from scraping a replica, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,9 +69,9 @@ pub struct ServiceSample {
 
 impl ServiceSample {
     /// The maximum number of buckets of a histogram.
-    pub const BUCKETS: usize = 64;
+    pub const MAX_HISTOGRAM_BUCKETS: usize = 64;
     /// The maximum number of gauges and counters.
-    pub const VALUES: usize = 16;
+    pub const MAX_CUSTOM_METRICS: usize = 16;
 }
 
 /// Round-trip time statistics between two nodes, in seconds.

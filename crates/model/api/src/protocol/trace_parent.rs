@@ -14,7 +14,7 @@ impl TraceParent {
     /// The name of the header.
     pub const HEADER: &str = "traceparent";
     /// The name of the environment variable with the same content.
-    pub const VARIABLE: &str = "TRACEPARENT";
+    pub const ENV_VAR: &str = "TRACEPARENT";
     /// The node config response header with the trace contexts of starting replicas: `web/0=00-…-01,web/3=00-…-01`.
     pub const REPLICAS_HEADER: &str = "icefield-traces";
 }

@@ -32,7 +32,7 @@ impl ApplyRequest {
     }
 
     /// Returns the name of the stack; `None` for the fleet's.
-    pub fn part(&self) -> Option<&StackName> {
+    pub fn stack_name(&self) -> Option<&StackName> {
         self.stack.as_ref().map(|stack| &stack.name)
     }
 }

@@ -53,7 +53,7 @@ pub struct EndpointWatch {
     /// The known [`EndpointUpdate::directory`].
     pub directory: Option<Revision>,
     /// The services to watch, each with the hash of its known endpoints.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::MAX_SERVICES }>")]
     pub services: BTreeMap<ServiceName, Option<Revision>>,
     /// The maximum time to wait for a change; at most five minutes.
     pub wait: Millis,
@@ -61,7 +61,7 @@ pub struct EndpointWatch {
 
 impl EndpointWatch {
     /// The maximum number of services of one request.
-    pub const SERVICES: usize = 50_000;
+    pub const MAX_SERVICES: usize = 50_000;
 }
 
 /// The response to an [`EndpointWatch`].

@@ -54,7 +54,7 @@ pub struct PlannedScale {
 
 impl PlannedScale {
     /// Returns true if applying the file ends the override.
-    pub const fn ends(&self) -> bool {
+    pub const fn clears_override(&self) -> bool {
         self.file != self.scale.declared
     }
 }

@@ -26,7 +26,7 @@ pub struct Stack {
 
 impl Stack {
     /// The maximum size in bytes of the names and values of [`Self::variables`] together.
-    pub const VARIABLES: usize = 16 << 10;
+    pub const MAX_VARIABLES_BYTES: usize = 16 << 10;
 
     /// Creates the stack `name` for a spec that comes from no commit.
     pub const fn new(name: StackName) -> Self {

@@ -130,7 +130,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
         tls: call.field("tls", tls),
         allow_http: call.field_or("allow_http", false, |arg| arg.flag()),
         trusted_proxies: call.field_or("trusted_proxies", Vec::new(), ranges),
-        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.integer(4, 1_000_000)),
+        connections: call.field_or("connections", Gateway::DEFAULT_MAX_CONNECTIONS, |arg| arg.integer(4, 1_000_000)),
         access_log: call.field_or("access_log", true, |arg| arg.flag()),
         ..Gateway::default()
     };

@@ -124,7 +124,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
         retries: call.field_or("retries", Job::default_retries(), |arg| arg.integer(0, Job::MAX_RETRIES.into())),
         backoff: call.field_or("backoff", Job::default_backoff(), |arg| arg.millis()),
         deadline: call.field_or("deadline", Job::default_deadline(), |arg| arg.millis()),
-        after: steering::after(call),
+        after: steering::dependencies(call),
         ..Job::new(unit)
     }
 }

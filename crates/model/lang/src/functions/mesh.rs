@@ -70,7 +70,7 @@ pub(crate) static MESH: Function = Function {
         };
         let cpu = call.field_or("cpu", Cpu::from_millis(50), |arg| arg.cpu());
         let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
-        let ports = [(Mesh::NAME, Mesh::PORT), (Mesh::OUTBOUND, Mesh::OUTBOUND_PORT)];
+        let ports = [(Mesh::NAME, Mesh::PORT), (Mesh::OUTBOUND_PORT_NAME, Mesh::OUTBOUND_PORT)];
         let ports = ports.into_iter().filter_map(|(name, number)| Some((Name::new(name).ok()?, Port::Tcp(number))));
         let name = Name::new(Mesh::NAME).ok();
         let health = name.clone().map(|port| Health::new(Probe::Tcp { port }));
@@ -79,7 +79,7 @@ pub(crate) static MESH: Function = Function {
         let proxy = Service {
             daemon: true,
             // The node's other replicas depend on the proxy.
-            priority: *Service::PRIORITIES.end(),
+            priority: *Service::PRIORITY_RANGE.end(),
             update: Update { deadline: Update::default().deadline_for(&unit), ..Update::default() },
             ..Service::new(0, unit)
         };

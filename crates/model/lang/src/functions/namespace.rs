@@ -44,7 +44,7 @@ pub(crate) static NAMESPACE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (min, max) = Service::PRIORITIES.into_inner();
+        let (min, max) = Service::PRIORITY_RANGE.into_inner();
         let quota = Quota {
             replicas: call.field("replicas", |arg| arg.integer(0, i64::from(u32::MAX))),
             cpu: call.field("cpu", |arg| arg.cpu()),

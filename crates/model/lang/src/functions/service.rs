@@ -137,7 +137,7 @@ pub(crate) static SERVICE: Function = Function {
             priority: steering::priority(call),
             rules: rules(call),
             update,
-            after: steering::after(call),
+            after: steering::dependencies(call),
             named_volume: named_volume(call, named),
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),

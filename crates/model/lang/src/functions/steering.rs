@@ -27,7 +27,7 @@ pub(super) const AFTER: ParameterDoc = optional(
 );
 
 pub(super) fn priority(call: &mut Call<'_, '_>) -> i32 {
-    let (min, max) = Service::PRIORITIES.into_inner();
+    let (min, max) = Service::PRIORITY_RANGE.into_inner();
     call.field_or("priority", 0, |arg| arg.integer(min.into(), max.into()))
 }
 
@@ -45,7 +45,7 @@ pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
     Some(team.namespace.clone())
 }
 
-pub(super) fn after(call: &mut Call<'_, '_>) -> Vec<Dependency> {
+pub(super) fn dependencies(call: &mut Call<'_, '_>) -> Vec<Dependency> {
     call.field_or("after", Vec::new(), |arg| arg.items(dependency))
 }
 

@@ -91,7 +91,7 @@ impl Gateway {
     /// The name of the port for HTTP with TLS.
     pub const HTTPS: &str = "https";
     /// The default of [`Self::connections`].
-    pub const CONNECTIONS: u32 = 5_000;
+    pub const DEFAULT_MAX_CONNECTIONS: u32 = 5_000;
     /// The maximum number of routes of one gateway.
     pub const MAX_ROUTES: usize = 1_000;
 
@@ -152,7 +152,7 @@ impl Default for Gateway {
             tls: None,
             allow_http: false,
             trusted_proxies: Vec::new(),
-            connections: Self::CONNECTIONS,
+            connections: Self::DEFAULT_MAX_CONNECTIONS,
             access_log: true,
         }
     }

@@ -89,7 +89,7 @@ impl Mesh {
     /// The number of that port.
     pub const PORT: u16 = 7703;
     /// The name of the port that the node's firewall redirects outbound mesh connections to.
-    pub const OUTBOUND: &str = "outbound";
+    pub const OUTBOUND_PORT_NAME: &str = "outbound";
     /// The number of that port.
     pub const OUTBOUND_PORT: u16 = 7704;
     /// The maximum number of rules of one service.

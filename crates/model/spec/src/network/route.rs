@@ -130,7 +130,7 @@ pub enum RouteAuth {
     },
     /// Forward auth: a service receives each request's headers first. Any response other than 2xx is returned to the client.
     Forward {
-        /// The upstream service.
+        /// The service that authorizes each request.
         to: Backend,
         /// The path of the auth request.
         path: String,

@@ -54,7 +54,7 @@ pub struct StoredImage {
     pub systems: BTreeMap<String, ImageFiles>,
 }
 
-/// The packages of an image for one type of system. Each has one file, [`ImageFiles::BLOB`], so images share equal layers.
+/// The packages of an image for one type of system. Each has one file, [`ImageFiles::BLOB_FILE_NAME`], so images share equal layers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImageFiles {
@@ -66,7 +66,7 @@ pub struct ImageFiles {
 
 impl ImageFiles {
     /// The name of the file in each package.
-    pub const BLOB: &str = "blob";
+    pub const BLOB_FILE_NAME: &str = "blob";
     /// The maximum number of layers of an image. Overlay file systems allow no more.
     pub const MAX_LAYERS: usize = 127;
 

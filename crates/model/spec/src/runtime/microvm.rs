@@ -31,7 +31,7 @@ pub struct Microvm {
     /// Extra kernel parameters.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cmdline: String,
-    /// The text on the console that shows that the guest is ready, if not [`Microvm::READY`].
+    /// The text on the console that shows that the guest is ready, if not [`Microvm::DEFAULT_READY_MARKER`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
     /// Guest ports by name, where they differ from the host ports.
@@ -49,7 +49,7 @@ impl Microvm {
     }
 
     /// The text that a guest writes to its console when it is ready, unless it declares another one.
-    pub const READY: &str = "icefield: ready";
+    pub const DEFAULT_READY_MARKER: &str = "icefield: ready";
 
     /// Returns the flake and the name of its NixOS configuration, if the guest is one.
     pub fn configuration(&self) -> Option<(&str, &str)> {

@@ -103,7 +103,7 @@ impl Run {
     }
 
     /// Returns the container or guest ports that differ from the host ports. `None` with host networking.
-    pub fn published(&self) -> Option<&BTreeMap<Name, u16>> {
+    pub fn published_ports(&self) -> Option<&BTreeMap<Name, u16>> {
         match self {
             Self::Container(container) if !container.host_network => Some(&container.publish),
             Self::Nixos(system) => Some(&system.publish),

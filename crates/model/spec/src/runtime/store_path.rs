@@ -54,11 +54,11 @@ impl StorePath {
 
     /// The store directory of packages, see [`Package::Stored`](crate::Package::Stored). No machine has a directory of this name: each
     /// agent keeps packages in its own.
-    pub const PACKAGES: &str = "/icefield/packages";
+    pub const PACKAGE_STORE_DIR: &str = "/icefield/packages";
 
     /// True if it is the path of a package. Its name is the hash of its contents.
     pub fn is_package(&self) -> bool {
-        self.0.strip_prefix(Self::PACKAGES).is_some_and(|name| name.starts_with('/') && !name[1..].contains('/'))
+        self.0.strip_prefix(Self::PACKAGE_STORE_DIR).is_some_and(|name| name.starts_with('/') && !name[1..].contains('/'))
     }
 
     /// Returns the path as text.

@@ -10,8 +10,8 @@ impl<'a> Check<'a> {
             let message = format!("a service named {:?} already exists", name.as_str());
             self.report(format!("{path}.name"), message).help = Some("rename one of them".into());
         }
-        if !Service::PRIORITIES.contains(&job.priority) {
-            let (min, max) = Service::PRIORITIES.into_inner();
+        if !Service::PRIORITY_RANGE.contains(&job.priority) {
+            let (min, max) = Service::PRIORITY_RANGE.into_inner();
             let message = format!("priority {} is out of range: must be from {min} to {max}", job.priority);
             self.report(format!("{path}.priority"), message);
         }

@@ -56,7 +56,7 @@ impl Check<'_> {
             self.report(format!("{path}.memory"), "a node's memory must be greater than 0");
         }
         self.check_min_memory(&format!("{path}.memory"), machine.memory, "too little for any replica");
-        self.amounts(&format!("{path}.resources"), &machine.resources);
+        self.check_extended_resources(&format!("{path}.resources"), &machine.resources);
         self.reserve(path, machine);
         for taint in &machine.taints {
             if !is_label(taint) {

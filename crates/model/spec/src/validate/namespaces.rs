@@ -6,9 +6,9 @@ use crate::{Name, Quota, Service};
 
 impl Check<'_> {
     pub(super) fn namespace(&mut self, name: &Name, quota: &Quota) {
-        self.needs(&format!("namespaces.{name}.resources"), &quota.resources);
-        if !Service::PRIORITIES.contains(&quota.max_priority) {
-            let (min, max) = Service::PRIORITIES.into_inner();
+        self.check_resource_requests(&format!("namespaces.{name}.resources"), &quota.resources);
+        if !Service::PRIORITY_RANGE.contains(&quota.max_priority) {
+            let (min, max) = Service::PRIORITY_RANGE.into_inner();
             let message = format!("max_priority {} is out of range: must be from {min} to {max}", quota.max_priority);
             self.report(format!("namespaces.{name}.max_priority"), message);
         }

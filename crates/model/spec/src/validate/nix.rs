@@ -10,7 +10,7 @@ impl Check<'_> {
         if let Some(nixpkgs) = &system.nixpkgs {
             self.flake_reference(&at, nixpkgs);
         }
-        self.published(&at, unit, &system.publish);
+        self.check_published_ports(&at, unit, &system.publish);
         let state = unit.volumes.get(NixosContainer::STATE_VOLUME);
         let is_shared = state.is_some_and(|volume| matches!(volume.source, VolumeSource::Nfs { shared: true, .. }));
         let reloads_by_signal = unit.files.values().any(|file| file.reload.is_some_and(|how| how != Reload::Restart));

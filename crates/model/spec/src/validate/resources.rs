@@ -28,7 +28,7 @@ impl Check<'_> {
     }
 
     /// Checks the names and amounts of extended resources, both of nodes and of services.
-    pub(super) fn amounts(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
+    pub(super) fn check_extended_resources(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
         for (resource, amount) in amounts {
             if BUILTIN_RESOURCES.contains(&resource.as_str()) {
                 let message = format!("{resource:?} is not an extended resource");
@@ -49,8 +49,8 @@ impl Check<'_> {
     }
 
     /// Checks the amounts of resources that services or quotas ask for. Nodes must have such resources.
-    pub(super) fn needs(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
-        self.amounts(path, amounts);
+    pub(super) fn check_resource_requests(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
+        self.check_extended_resources(path, amounts);
         for resource in amounts.keys().filter(|resource| is_resource(resource)) {
             if self.declared.any && !self.declared.resources.contains_key(resource.as_str()) {
                 let help = self.unknown_help(resource, "extended resources", self.declared.resources.keys().copied());

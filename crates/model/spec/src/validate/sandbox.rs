@@ -33,7 +33,7 @@ impl Check<'_> {
             self.command(&at, &words, unit);
         }
         self.container_user(&at, unit, container);
-        self.published(&at, unit, &container.publish);
+        self.check_published_ports(&at, unit, &container.publish);
         if container.host_network && !container.publish.is_empty() {
             self.report(&at, "a container with host networking cannot publish ports").help =
                 Some("remove publish, and have the program listen on $PORT_NAME; or remove network".into());
@@ -202,7 +202,7 @@ impl Check<'_> {
         if machine.vm.snapshot {
             self.report(&at, "only a container with isolation = \"vm\" can start from a snapshot");
         }
-        self.published(&at, unit, &machine.publish);
+        self.check_published_ports(&at, unit, &machine.publish);
         self.vm(path, unit, &machine.vm, 0);
     }
 
@@ -230,7 +230,7 @@ impl Check<'_> {
         }
     }
 
-    pub(super) fn published(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
+    pub(super) fn check_published_ports(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
         for (port, number) in publish {
             if !unit.ports.contains_key(port) {
                 let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));

@@ -13,8 +13,8 @@ impl<'a> Check<'a> {
         if service.daemon {
             self.daemon(&path, service);
         }
-        if !Service::PRIORITIES.contains(&service.priority) {
-            let (min, max) = Service::PRIORITIES.into_inner();
+        if !Service::PRIORITY_RANGE.contains(&service.priority) {
+            let (min, max) = Service::PRIORITY_RANGE.into_inner();
             let message = format!("priority {} is out of range: must be from {min} to {max}", service.priority);
             self.report(format!("{path}.priority"), message);
         }

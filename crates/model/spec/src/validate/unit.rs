@@ -41,7 +41,7 @@ impl<'a> Check<'a> {
         } else {
             self.check_min_memory(&format!("{path}.memory"), unit.memory, "too little to run a process");
         }
-        self.needs(&format!("{path}.resources"), &unit.resources);
+        self.check_resource_requests(&format!("{path}.resources"), &unit.resources);
         self.volumes(path, unit);
         self.fixed_ports(path, unit);
         let given: BTreeSet<String> = unit.builtin_variables().into_iter().collect();

@@ -89,7 +89,7 @@ impl Schedule {
             .map_err(|_| InvalidSchedule::Timezone { name: self.timezone.clone() })?;
         let is_every_hour = cron.pattern.hours.values().len() == 24;
         let timetable = ParsedSchedule { cron, zone, is_every_hour };
-        if !timetable.has_possible_date() || timetable.after(Timestamp::EPOCH).is_none() {
+        if !timetable.has_possible_date() || timetable.next_run_after(Timestamp::EPOCH).is_none() {
             return Err(pattern("it never matches a date".into()));
         }
         Ok(timetable)
@@ -98,7 +98,7 @@ impl Schedule {
 
 impl ParsedSchedule {
     /// Returns the first time after `at`, or `None` if there is none.
-    pub fn after(&self, at: Timestamp) -> Option<Timestamp> {
+    pub fn next_run_after(&self, at: Timestamp) -> Option<Timestamp> {
         let at = jiff::Timestamp::from_millisecond(i64::try_from(at.millis()).ok()?).ok()?;
         let next = if self.is_every_hour {
             self.cron.find_next_occurrence(&at.to_zoned(self.zone.clone()), false).ok()?.timestamp()
@@ -225,7 +225,7 @@ mod tests {
         let mut at = Timestamp::from_millis(u64::try_from(from).unwrap());
         let mut times = Vec::new();
         for _ in 0..count {
-            at = timetable.after(at).unwrap();
+            at = timetable.next_run_after(at).unwrap();
             let time = jiff::Timestamp::from_millisecond(i64::try_from(at.millis()).unwrap()).unwrap();
             times.push(time.to_zoned(timetable.zone.clone()).strftime("%d.%m. %H:%M %Z").to_string());
         }

@@ -68,7 +68,7 @@ impl Service {
     /// The maximum number of replicas per service. Ten times as many unplaceable replicas would overload the leader.
     pub const MAX_REPLICAS: u32 = 100_000;
     /// The priorities that a service or job can have.
-    pub const PRIORITIES: RangeInclusive<i32> = -1_000..=1_000;
+    pub const PRIORITY_RANGE: RangeInclusive<i32> = -1_000..=1_000;
 
     /// Creates a service with this number of replicas of `unit` and no rules.
     pub fn new(replicas: u32, unit: Unit) -> Self {

@@ -86,7 +86,7 @@ impl Update {
     }
 
     /// Returns the default policy, except that every new replica must be healthy for `healthy_for`, within `deadline`.
-    pub fn timed(healthy_for: Millis, deadline: Millis) -> Self {
+    pub fn with_timing(healthy_for: Millis, deadline: Millis) -> Self {
         Self { healthy_for, first_healthy_for: Millis::default(), deadline, ..Self::default() }
     }
 

@@ -111,7 +111,7 @@ proptest! {
     #[test]
     fn a_schedule_of_any_signs_is_read_or_refused(cron in "([0-9*/,A-Za-z-]{1,6} ){4}[0-9*/,A-Za-z-]{1,6}", at in any::<u64>()) {
         if let Ok(timetable) = (Schedule { cron, timezone: "Europe/Berlin".into() }).timetable() {
-            let _ = timetable.after(Timestamp::from_millis(at));
+            let _ = timetable.next_run_after(Timestamp::from_millis(at));
             let _ = timetable.fields();
         }
     }

@@ -50,7 +50,7 @@ impl MeshListeners {
 }
 
 async fn accept_until_drained(proxy: Arc<Proxy>, listener: TcpListener) {
-    let port: Arc<str> = Mesh::OUTBOUND.into();
+    let port: Arc<str> = Mesh::OUTBOUND_PORT_NAME.into();
     tokio::select! {
         () = accept(&proxy, &port, &listener) => {}
         () = proxy.until_draining() => {}

@@ -83,7 +83,7 @@ impl Launcher {
         let variables = replica_variables(unit, &paths.context(node_config, id, &planned.uses, &incarnation));
         let mut variables = variables.map_err(StartError::permanent)?;
         if let Some(span) = parameters.span {
-            variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
+            variables.entry(TraceParent::ENV_VAR.into()).or_insert_with(|| span.to_string());
         }
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let account = self.accounts.of(&id.service, unit, &dirs.work(), &dirs.names())?;

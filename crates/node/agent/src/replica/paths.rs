@@ -46,7 +46,7 @@ impl ReplicaPaths {
             files,
             package,
             is_sandboxed: unit.run.is_sandboxed(),
-            inner_ports: unit.run.published().map(|_| sandbox::inner_ports(unit, &incarnation.ports)),
+            inner_ports: unit.run.published_ports().map(|_| sandbox::inner_ports(unit, &incarnation.ports)),
         }
     }
 

@@ -55,7 +55,7 @@ impl GenerationWatcher {
                     failures = 0;
                     repeated = 0;
                     last = match last {
-                        Some(last) => generation.completed(&last),
+                        Some(last) => generation.restore_omitted_units(&last),
                         None => Some(generation),
                     };
                     // If the node config cannot be reconstructed from the cached units, the next request fetches it in full.

@@ -107,7 +107,7 @@ fn a_program_comes_from_its_package_first() {
     write_program(&directory.join("bin/sh"));
     write_program(&directory.join("tool"));
     let build_spec = |program: &str| {
-        let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
+        let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGE_STORE_DIR).parse().unwrap() };
         build_spec(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };
     for (program, file) in

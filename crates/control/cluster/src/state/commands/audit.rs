@@ -40,7 +40,7 @@ impl Audit {
 
     /// Adds an entry.
     pub(in crate::state) fn add(&mut self, facts: AuditRecord) {
-        let entry = AuditEntry::following(self.entries.back().map(|last| &**last), facts);
+        let entry = AuditEntry::chained_to(self.entries.back().map(|last| &**last), facts);
         self.entries.push_back(Arc::new(entry));
         while self.entries.len() > MAX_ENTRIES {
             self.entries.pop_front();

@@ -60,7 +60,7 @@ mod tests {
         let path = |letter: &str| -> StorePath {
             let hash = letter.repeat(32);
             let rest = letter.repeat(20);
-            format!("{}/{hash}-{rest}", StorePath::PACKAGES).parse().unwrap()
+            format!("{}/{hash}-{rest}", StorePath::PACKAGE_STORE_DIR).parse().unwrap()
         };
         let with = |letter: &str| {
             let mut spec = spec(&["n1"], &[("web", "a", 1)]);

@@ -272,15 +272,15 @@ pub(crate) async fn of_node(
 /// its next read is then audited.
 async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
     /// The maximum number of secrets that are named in one entry.
-    const MAX_LISTED_SERVICES: usize = 20;
+    const MAX_NAMED: usize = 20;
     let reads = || app.secret_reads.lock();
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, suppressed }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
     let mut outcome =
-        format!("read {}", versions.iter().take(MAX_LISTED_SERVICES).filter_map(name).collect::<Vec<_>>().join(", "));
-    if versions.len() > MAX_LISTED_SERVICES {
-        outcome += &format!(" and {} more", versions.len() - MAX_LISTED_SERVICES);
+        format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    if versions.len() > MAX_NAMED {
+        outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
     if suppressed > 0 {
         outcome += &format!(" ({suppressed} earlier reads by this node suppressed)");

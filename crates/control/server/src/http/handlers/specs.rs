@@ -76,11 +76,11 @@ pub(crate) async fn plan(
     check_author(&state, &spec, &request, &sender)?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
-    let (spec, mut report) = report(&state, spec, &namespaces, request.part())?;
+    let (spec, mut report) = report(&state, spec, &namespaces, request.stack_name())?;
     let own = spec
         .services
         .iter()
-        .filter(|(name, _)| spec.declared_by.get(*name) == request.part() && sender.scope(&state).has(name));
+        .filter(|(name, _)| spec.declared_by.get(*name) == request.stack_name() && sender.scope(&state).has(name));
     let sizes =
         own.filter_map(|(name, service)| Some((name.clone(), app.monitoring.sizing(&state, name, &service.unit)?)));
     report.sizes = sizes.filter(|(_, size)| size.is_notable()).collect();
@@ -123,7 +123,7 @@ pub(crate) async fn apply(
             check_author(&state, &declared, &request, &sender)?;
         }
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
-        let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
+        let (spec, plan) = report(&state, declared, &namespaces, request.stack_name())?;
         let revision = spec.revision();
         let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));

@@ -81,17 +81,17 @@ pub(crate) fn check_variables<'a>(
     variables: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<(), ApiError> {
     match variables.into_iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() {
-        0..=Stack::VARIABLES => Ok(()),
+        0..=Stack::MAX_VARIABLES_BYTES => Ok(()),
         _ => Err(ApiError::new(
             ErrorCode::TooLarge,
-            format!("variables must total at most {} KiB", Stack::VARIABLES >> 10),
+            format!("variables must total at most {} KiB", Stack::MAX_VARIABLES_BYTES >> 10),
         )),
     }
 }
 
 /// Returns the environment that the request's stack may use.
 pub(crate) fn namespace(request: &ApplyRequest) -> Option<Name> {
-    request.part()?.namespace().ok()
+    request.stack_name()?.namespace().ok()
 }
 
 /// True if the cluster has several stacks, before or after this apply.
@@ -104,10 +104,10 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     if !is_shared(state, request) {
         return Ok(request.spec.clone());
     }
-    if let Some(name) = request.part() {
+    if let Some(name) = request.stack_name() {
         check_team(state, name, &request.spec, author)?;
     }
-    let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.part(), &request.spec));
+    let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.stack_name(), &request.spec));
     let details: Vec<String> =
         taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
@@ -115,7 +115,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
             "another stack already owns these objects; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    validate_spec(state.with_stack(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
+    validate_spec(state.with_stack(request.stack_name(), request.spec.clone()).map_err(Rejection::from)?, request.stack_name())
 }
 
 /// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.
@@ -142,7 +142,7 @@ fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Aut
 pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBasis> {
     let mut basis = request.expect?;
     if basis.spec.is_some_and(|planned| {
-        HistoryEntry::only_other_stacks_changed_since(state.history.iter().rev(), planned, request.part())
+        HistoryEntry::only_other_stacks_changed_since(state.history.iter().rev(), planned, request.stack_name())
     }) {
         basis.spec = state.history.back().map(|entry| entry.revision);
     }

@@ -80,7 +80,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         options.extend(host.separates_users.then(|| "--security-opt=no-new-privileges".to_owned()));
         options.extend(declared_mounts(host, launch, container)?);
     }
-    let network = launch.unit.run.published().map(|_| ContainerNetwork {
+    let network = launch.unit.run.published_ports().map(|_| ContainerNetwork {
         forwards: forwards(launch),
         resolver: sandbox::resolver(host, launch),
         shim: host.shim.iter().map(|word| text(Path::new(word))).collect(),

@@ -138,7 +138,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
     }
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),
-        Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
+        Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::DEFAULT_READY_MARKER.to_owned()))),
         _ => return Err(StartError::permanent("the unit is not a virtual machine")),
     };
     let channel = channel()

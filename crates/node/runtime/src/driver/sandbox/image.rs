@@ -51,7 +51,7 @@ impl NodeImage {
     /// Returns the image of a container on nodes of `system`.
     pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let files = unit.run.image_for_system(system).ok_or_else(|| not_built(system))?;
-        let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB);
+        let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB_FILE_NAME);
         Ok(Self {
             name: format!("{}.{}", files.config.base_name(), Revision::of(files)),
             config: blob(&files.config),

@@ -50,7 +50,7 @@ pub(super) fn build_spec(
 ) -> Result<DriverSpec, StartError> {
     let sandbox = SandboxSpec {
         driver: launch.unit.run.driver().to_owned(),
-        forwards_ports: launch.unit.run.published().is_some(),
+        forwards_ports: launch.unit.run.published_ports().is_some(),
         overhead,
         settings: serde_json::to_value(settings).map_err(StartError::permanent)?,
     };
@@ -71,7 +71,7 @@ pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> 
 
 /// Returns a replica's port numbers inside its sandbox. `on_node` are the host ports.
 pub fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
-    let published = |name: &Name| unit.run.published()?.get(name).copied();
+    let published = |name: &Name| unit.run.published_ports()?.get(name).copied();
     on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
 }
 
