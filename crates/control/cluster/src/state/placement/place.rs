@@ -244,7 +244,7 @@ mod tests {
         let beyond = Command::Place { at: time(1), seen, changes: vec![place("web/2")] };
         assert_eq!(rejection_message(sample.command(beyond)), "web/2 is not declared");
         let twice = Command::Place { at: time(1), seen, changes: vec![place("web/1"), place("web/1")] };
-        assert_eq!(rejection_message(sample.command(twice)), "web/1 is changed twice");
+        assert_eq!(rejection_message(sample.command(twice)), "invalid placement command: web/1 is changed twice");
         let none = Command::Place { at: time(1), seen, changes: Vec::new() };
         assert_eq!(sample.command(none), Applied::Unchanged(seen));
     }
