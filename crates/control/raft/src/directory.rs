@@ -17,7 +17,7 @@ const FORMAT_VERSION: u32 = 1;
 pub(super) const METADATA_FILE: &str = "server.json";
 
 /// The name of the file that marks the directory of a server that was removed from its group.
-const REMOVED: &str = "removed";
+const REMOVED_MARKER_FILE: &str = "removed";
 
 /// The metadata of a data directory: the server and Raft group that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,17 +55,17 @@ pub fn is_used(disk: &dyn Disk) -> bool {
 
 /// Records in a server's directory that the server was removed from its group. Its own log does not always say so.
 pub fn mark_removed(disk: &dyn Disk) -> io::Result<()> {
-    disk.replace(REMOVED, b"")
+    disk.replace(REMOVED_MARKER_FILE, b"")
 }
 
 /// Returns true if the directory's server was removed from its group.
 pub fn was_removed(disk: &dyn Disk) -> bool {
-    disk.size(REMOVED).is_ok_and(|size| size.is_some())
+    disk.size(REMOVED_MARKER_FILE).is_ok_and(|size| size.is_some())
 }
 
 /// Deletes the record of a removal, because the directory will belong to a new group.
 pub(super) fn clear_removed(disk: &dyn Disk) -> io::Result<()> {
-    disk.remove(REMOVED)
+    disk.remove(REMOVED_MARKER_FILE)
 }
 
 impl DirectoryMetadata {

@@ -94,10 +94,10 @@ impl DiskFile for File {
 }
 
 /// The name of the file that reserves space.
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 
 /// The name of the file that is locked while a server uses the directory.
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 
 /// A directory of this machine. Only its owner can read the files, because the state contains the private keys of the
 /// CAs.
@@ -177,7 +177,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn lock(&self) -> io::Result<Box<dyn DiskLock>> {
-        let lock = File::options().write(true).create(true).truncate(false).mode(0o600).open(self.path(LOCK))?;
+        let lock = File::options().write(true).create(true).truncate(false).mode(0o600).open(self.path(LOCK_FILE))?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(lock))
     }
@@ -188,12 +188,12 @@ impl Disk for DirectoryDisk {
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        let file = File::options().create(true).truncate(false).write(true).open(self.path(RESERVE))?;
+        let file = File::options().create(true).truncate(false).write(true).open(self.path(RESERVE_FILE))?;
         Ok(rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?)
     }
 
     fn release(&self) -> io::Result<()> {
-        self.remove(RESERVE)
+        self.remove(RESERVE_FILE)
     }
 }
 

@@ -8,13 +8,13 @@ use super::disk::Disk;
 use crate::blocking::blocking;
 
 /// The number of free bytes below which a server rejects writes.
-const MIN_FREE: u64 = 16 << 20;
+const MIN_FREE_BYTES: u64 = 16 << 20;
 
 /// The number of free bytes from which the server accepts writes again.
-const RESUME_FREE: u64 = 24 << 20;
+const RESUME_FREE_BYTES: u64 = 24 << 20;
 
 /// The number of bytes that are reserved for finishing writes if the disk gets full between two checks.
-const RESERVE: u64 = 8 << 20;
+const RESERVE_BYTES: u64 = 8 << 20;
 
 /// The interval between two checks of the disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the disk of server {server} is nearly full ({} MiB free at {}), so it rejects writes; free some space: writes \
-     resume at {} MiB", free >> 20, path.display(), RESUME_FREE >> 20
+     resume at {} MiB", free >> 20, path.display(), RESUME_FREE_BYTES >> 20
 )]
 pub struct DiskFull {
     /// The server's name.
@@ -44,7 +44,7 @@ pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Send
         let free = blocking(move || look.free()).await;
         let was_full = full.borrow().is_some();
         match free {
-            Ok(Ok(free)) if free < MIN_FREE || was_full && free < RESUME_FREE => {
+            Ok(Ok(free)) if free < MIN_FREE_BYTES || was_full && free < RESUME_FREE_BYTES => {
                 let now = DiskFull { server: server.clone(), path: disk.path(""), free };
                 if !was_full {
                     tracing::error!("{now}");
@@ -58,7 +58,7 @@ pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Send
                 }
                 if was_full || !is_reserved {
                     let keep = Arc::clone(&disk);
-                    is_reserved = matches!(blocking(move || keep.reserve(RESERVE)).await, Ok(Ok(())));
+                    is_reserved = matches!(blocking(move || keep.reserve(RESERVE_BYTES)).await, Ok(Ok(())));
                 }
             }
             Ok(Err(error)) => tracing::debug!(%error, "cannot determine free disk space"),

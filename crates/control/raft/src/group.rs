@@ -105,7 +105,7 @@ pub struct Group {
 
 impl Group {
     /// The maximum size of a plain heartbeat, in bytes. A larger message contains data that must be written.
-    const MAX_HEARTBEAT: usize = 512;
+    const MAX_HEARTBEAT_BYTES: usize = 512;
 
     /// Opens the data directory and starts Raft.
     ///
@@ -302,7 +302,7 @@ impl Group {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
         }
-        if matches!(rpc, Rpc::Append | Rpc::Snapshot) && body.len() > Self::MAX_HEARTBEAT {
+        if matches!(rpc, Rpc::Append | Rpc::Snapshot) && body.len() > Self::MAX_HEARTBEAT_BYTES {
             self.check_space()?;
         }
         match rpc {

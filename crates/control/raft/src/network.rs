@@ -33,7 +33,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest transfer that the timeout allows for, in bytes per second.
 const MIN_RATE: usize = 4 << 20;
 /// The size in bytes from which a message is too large to be hedged.
-const MAX_HEDGED: usize = 64 << 10;
+const MAX_HEDGED_BYTES: usize = 64 << 10;
 /// The timeout of a hedged message, in heartbeat intervals.
 const HEDGED_INTERVALS: u32 = 8;
 
@@ -115,7 +115,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<AppendResult<TypeConfig>, RpcFailure> {
         self.check_not_stepping_down()?;
         let body = encode(&request).map_err(unreachable)?;
-        let response = if body.len() < MAX_HEDGED {
+        let response = if body.len() < MAX_HEDGED_BYTES {
             self.send_hedged(body).await
         } else {
             let timeout = APPEND_TIMEOUT + Duration::from_secs((body.len() / MIN_RATE) as u64);

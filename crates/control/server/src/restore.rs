@@ -71,6 +71,6 @@ fn reseal_secrets(state: &mut State, name: &str, data: &Path, with: RestoreSecre
         return Ok(());
     };
     let granted = key.grant(&server.public()).map_err(|error| restore_error(error.into()))?;
-    Arc::make_mut(&mut state.secrets).grant_alone(name, server.public(), granted);
+    Arc::make_mut(&mut state.secrets).grant_key_exclusively(name, server.public(), granted);
     file.write(&server).map_err(io)
 }

@@ -73,7 +73,7 @@ pub(crate) struct NodeObservation {
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
     /// The sessions of the servers that handle its heartbeats and relay its liveness.
-    pub(super) relayed_by: Vec<u64>,
+    pub(super) relay_sessions: Vec<u64>,
 }
 
 impl NodeObservation {
@@ -113,11 +113,11 @@ impl NodeObservation {
             endpoints: heartbeat.endpoints,
             replicas: Arc::new(replicas),
             unrecorded: false,
-            relayed_by: Vec::new(),
+            relay_sessions: Vec::new(),
         };
         // A restarted agent was not late; it was not running.
         if let Some(before) = before.filter(|before| before.started == observed.started) {
-            observed.relayed_by.clone_from(&before.relayed_by);
+            observed.relay_sessions.clone_from(&before.relay_sessions);
             observed.recent_gap = before.recent_gap;
             observed.recent_gap.note(before.heartbeat_age(at, stalled_for), at);
         }

@@ -19,7 +19,7 @@ use super::node_observation::NodeObservation;
 use super::reachability::Reachability;
 use super::recent_gap::RecentGap;
 use super::servers::ServerObservations;
-use super::transition::{EVENTS, describe};
+use super::transition::{REPLICA_EVENT_RATE, describe};
 use crate::rate_limit::RateLimit;
 use crate::{Command, State};
 
@@ -42,7 +42,7 @@ pub struct Observations {
     /// The usual gap between heartbeats in the fleet, as last computed by [`Self::measure_gaps`].
     usual: Millis,
     /// The fleet's heartbeat interval.
-    pub(crate) pace: Millis,
+    pub(crate) heartbeat_interval: Millis,
     /// The sessions of servers that relay node liveness.
     sessions: BTreeMap<u64, Session>,
     pub(crate) reachability: Reachability,
@@ -83,7 +83,7 @@ impl Observations {
             inventory_revision: 0,
             nodes: BTreeMap::new(),
             usual: Millis::default(),
-            pace: Millis::default(),
+            heartbeat_interval: Millis::default(),
             sessions: BTreeMap::new(),
             reachability: Reachability::default(),
             changed: ChangedServices::default(),
@@ -104,7 +104,7 @@ impl Observations {
     /// Returns the nodes whose heartbeat gap has just reached three times the fleet's typical gap.
     pub fn late_nodes(&self, now: Timestamp) -> Vec<Name> {
         let is_late = |observed: &NodeObservation| {
-            self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual.max(self.pace) * 3
+            self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual.max(self.heartbeat_interval) * 3
         };
         self.nodes.iter().filter(|(_, observed)| is_late(observed)).map(|(node, _)| node.clone()).collect()
     }
@@ -300,7 +300,7 @@ impl Observations {
         let mut notes = std::mem::take(&mut self.events);
         for note in std::mem::take(&mut self.notes) {
             let placed = state.placed.get(&note.replica).is_some_and(|assignment| assignment.node == note.node);
-            let new = || RateLimit::new(EVENTS, now);
+            let new = || RateLimit::new(REPLICA_EVENT_RATE, now);
             if !placed || !self.event_limits.entry(note.replica.clone()).or_insert_with(new).take(now) {
                 continue;
             }

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name};
 use crate::rate_limit::Rate;
 
 /// The limit for events of one replica. A replica that crashes all day must not use up its node's budget.
-pub(super) const EVENTS: Rate = Rate { burst: 4, refill: Millis::new(30_000) };
+pub(super) const REPLICA_EVENT_RATE: Rate = Rate { burst: 4, refill: Millis::new(30_000) };
 
 /// Returns the event for a replica that changed from `before` to `after`; `None` if the change is an expected one.
 pub(super) fn describe(node: &Name, before: &ReplicaReport, after: &ReplicaReport) -> Option<String> {

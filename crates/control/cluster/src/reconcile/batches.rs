@@ -14,13 +14,13 @@ pub(super) struct PlacementBatches {
 
 impl PlacementBatches {
     /// The number of new replicas at which a batch is full.
-    const SIZE: usize = 5_000;
+    const BATCH_SIZE: usize = 5_000;
 
     /// Returns the first batch of `changes`, and keeps the others. It has everything that frees capacity. The others only add replicas,
     /// node by node, so that each node gets one new generation.
     pub(super) fn begin(&mut self, changes: Vec<Change>) -> Vec<Change> {
         *self = Self::default();
-        if changes.len() <= Self::SIZE {
+        if changes.len() <= Self::BATCH_SIZE {
             return changes;
         }
         let target = |change: &Change| match &change.kind {
@@ -32,7 +32,7 @@ impl PlacementBatches {
         let mut batches = vec![others];
         for change in new {
             match batches.last_mut() {
-                Some(batch) if batch.len() < Self::SIZE || batch.last().map(target) == Some(target(&change)) => {
+                Some(batch) if batch.len() < Self::BATCH_SIZE || batch.last().map(target) == Some(target(&change)) => {
                     batch.push(change)
                 }
                 _ => batches.push(vec![change]),

@@ -20,7 +20,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<
         // A new leader keeps the recorded grade until the node's first heartbeat.
         let reported = observed?.clock.as_deref().and_then(|clock| clock.grade());
         let grade =
-            (any_has_time && state.has_time(node)).then(|| reported.map_or(ClockGrade::Unbounded, ClockGrade::Within));
+            (any_has_time && state.has_time_source(node)).then(|| reported.map_or(ClockGrade::Unbounded, ClockGrade::Within));
         let must_wait = grade.is_some() && grade < record.clock && !seen.may_improve_clock(node, now);
         (grade != record.clock && !must_wait).then(|| (node.clone(), grade))
     });

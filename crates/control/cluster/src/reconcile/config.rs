@@ -22,11 +22,11 @@ pub struct Config {
     /// The time for which an agent may stall without being lost, on top of its usual delay.
     pub stall: Millis,
     /// Nodes that become unreachable within this window count as one correlated failure.
-    pub together: Millis,
+    pub correlation_window: Millis,
     /// The time for which failover is held after a correlated failure, before the first nodes are declared lost.
     pub hold_for: Millis,
     /// The interval between batches of held nodes being declared lost.
-    pub hold_step: Millis,
+    pub failover_batch_interval: Millis,
     /// The fencing margin between the expiry of a node's lease and the start of its singletons elsewhere. Supervisors need it to kill them.
     pub fence_margin: Millis,
 }
@@ -40,9 +40,9 @@ impl Default for Config {
             longest_lease: Millis::new(6_000),
             restart: Millis::new(30_000),
             stall: Millis::new(1_000),
-            together: Millis::new(10_000),
+            correlation_window: Millis::new(10_000),
             hold_for: Millis::new(30_000),
-            hold_step: Millis::new(10_000),
+            failover_batch_interval: Millis::new(10_000),
             fence_margin: Millis::new(500),
         }
     }

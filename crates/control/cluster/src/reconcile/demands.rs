@@ -9,14 +9,14 @@ use crate::State;
 use crate::state::ServiceRecord;
 
 /// The resource of nodes that the sizes of volumes count against.
-const DISK: &str = "disk";
+const DISK_RESOURCE: &str = "disk";
 
 /// The conversion of services into demands on the placement engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Demands {
     /// True if volume sizes count for scheduling, which is when any machine declares a disk. Otherwise operators must provision enough
     /// space themselves.
-    pub(super) volumes_count: bool,
+    pub(super) counts_volume_sizes: bool,
     /// True if placement penalizes at-risk nodes.
     pub(super) avoids_risks: bool,
 }
@@ -24,7 +24,7 @@ pub(super) struct Demands {
 impl Demands {
     pub(super) fn of(spec: &Spec) -> Self {
         Self {
-            volumes_count: machines(spec).any(|machine| machine.resources.contains_key(DISK)),
+            counts_volume_sizes: machines(spec).any(|machine| machine.resources.contains_key(DISK_RESOURCE)),
             avoids_risks: spec.policy.risks == Some(RiskPolicy::Avoid),
         }
     }
@@ -45,7 +45,7 @@ impl Demands {
             BTreeMap::from([((false, record.target), Vec::new())]);
         if record.rollout.is_over() {
             alike.insert((false, record.target), wanted.all(name, service, record));
-        } else if !record.is_held_back() {
+        } else if !record.is_blocked_by_dependencies() {
             let current: BTreeMap<ReplicaIndex, &Assignment> =
                 state.placed.placement().service(name.as_str()).collect();
             for index in wanted.all(name, service, record) {
@@ -92,8 +92,8 @@ impl Demands {
         }
         let sizes = unit.volumes.values().filter_map(|volume| volume.size);
         let size = sizes.fold(0_u64, |sum, size| sum.saturating_add(size.get()));
-        if self.volumes_count && size > 0 {
-            let disk = demand.resources.entry(DISK.into()).or_insert(Amount::Bytes(Bytes::default()));
+        if self.counts_volume_sizes && size > 0 {
+            let disk = demand.resources.entry(DISK_RESOURCE.into()).or_insert(Amount::Bytes(Bytes::default()));
             *disk = disk.with_value(disk.get().saturating_add(size).min(Amount::MAX));
         }
         demand

@@ -38,7 +38,7 @@ pub(super) fn due(
     }
     leaving.update((state.basis, seen.health().suspects.clone()), || {
         let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
-        planner.without(state, &draining).into_iter().filter(is_move).collect()
+        planner.plan_without_nodes(state, &draining).into_iter().filter(is_move).collect()
     });
     leaving.step(state, seen, planner, usize::MAX, now)
 }

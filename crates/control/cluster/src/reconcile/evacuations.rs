@@ -68,7 +68,7 @@ pub(super) fn evacuate(
     let is_ordinary = |change: &Change| {
         matches!(&change.kind, ChangeKind::Move { from, .. } if from == node) && !state.is_singleton(&change.replica)
     };
-    let moves = planner.without(state, &[node]).into_iter().filter(is_ordinary);
+    let moves = planner.plan_without_nodes(state, &[node]).into_iter().filter(is_ordinary);
     let moves: Vec<Change> =
         moves.map(|change| Change { reason: format!("{node} is unreachable"), ..change }).collect();
     let Some(changes) = planner.fitting(state, &moves).filter(|changes| !changes.is_empty()) else {

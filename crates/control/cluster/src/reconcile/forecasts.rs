@@ -18,7 +18,7 @@ const UNLIMITED: u64 = 1 << 40;
 /// The percentage of a node's CPUs that can be in use at no cost.
 const SOFT_CAPACITY: u64 = 70;
 /// The cost per millicore above the soft capacity, in billionths of a point: 100 points per core.
-const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
+const OVERLOAD_COST: Weight = Weight { factor: 100_000_000, shift: 0 };
 
 /// Usage and forecasts from the leader's metrics history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Forecasts {
             engine.set_host(host);
         }
         let mut objective: Objective = objective(spec);
-        objective.soft_reserve.insert(CPU_USAGE.into(), OVERLOAD);
+        objective.soft_reserve.insert(CPU_USAGE.into(), OVERLOAD_COST);
         engine.set_objective(objective);
     }
 

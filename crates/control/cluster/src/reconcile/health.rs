@@ -15,18 +15,18 @@ use crate::observe::{Health, Observations};
 /// batches. An agent that announces its shutdown is lost at once; one that is being upgraded gets a grace period.
 pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.record_tick(now);
-    seen.pace = config.fleet_heartbeat_interval(state);
+    seen.heartbeat_interval = config.fleet_heartbeat_interval(state);
     seen.measure_gaps(now);
     seen.update_reachability(state);
     // The last heartbeats of nodes that fail simultaneously are up to one interval apart.
-    let config = &Config { together: config.together.max(seen.pace), ..*config };
+    let config = &Config { correlation_window: config.correlation_window.max(seen.heartbeat_interval), ..*config };
     let silent = UnreachableNodes::new(state, seen, config, now);
     let is_silent = |node: &Name| silent.nodes.binary_search_by(|one| one.node.cmp(node)).is_ok();
     let is_back = |node: &&Name| !is_silent(node) && state.nodes.get(*node).is_some_and(|record| !record.lost);
     let returned = seen.health().suspects.iter().filter(is_back).count();
     // While a large fleet joins, a node that has lost its connection waits for its turn like the others.
     let joined = seen.returns.newly_joined(state.nodes.len());
-    seen.returns.add(returned + if seen.pace > config.heartbeat { joined } else { 0 }, silent.count, now);
+    seen.returns.add(returned + if seen.heartbeat_interval > config.heartbeat { joined } else { 0 }, silent.count, now);
     let is_storm = seen.returns.is_storm();
     let before = seen.health();
     let mut health = Health { last_batch: before.last_batch, flapping: silent.flapping.clone(), ..Health::default() };
@@ -64,12 +64,12 @@ pub fn lease(seen: &Observations, config: &Config, node: &str, now: Timestamp) -
 
 /// Returns the usual time between heartbeats in the fleet. It includes at least this server's own delay.
 fn typical_gap(seen: &Observations, config: &Config, now: Timestamp) -> Millis {
-    seen.usual_gap().max(heartbeat_interval(seen, config) + seen.scheduling_delay(now))
+    seen.usual_heartbeat_gap().max(heartbeat_interval(seen, config) + seen.scheduling_delay(now))
 }
 
 /// Returns the agent heartbeat interval.
 pub fn heartbeat_interval(seen: &Observations, config: &Config) -> Millis {
-    config.heartbeat_interval(seen.nodes().len()).max(seen.pace)
+    config.heartbeat_interval(seen.nodes().len()).max(seen.heartbeat_interval)
 }
 
 /// An unreachable node that is not lost yet.
@@ -135,7 +135,7 @@ impl<'a> UnreachableNodes<'a> {
             }
         }
         if let Some(longest) = silent.heartbeat_ages.iter().max() {
-            let reach = *longest + config.together;
+            let reach = *longest + config.correlation_window;
             lost.retain(|heartbeat_age| *heartbeat_age <= reach);
             silent.count += lost.len();
             silent.heartbeat_ages.extend(lost);
@@ -146,7 +146,7 @@ impl<'a> UnreachableNodes<'a> {
 
     /// Returns the number of nodes that became unreachable together with `one`, including itself.
     fn correlated_count(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
-        let within = config.together;
+        let within = config.correlation_window;
         let first = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age + within < one.heartbeat_age);
         let last = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age <= one.heartbeat_age + within);
         last - first
@@ -156,7 +156,7 @@ impl<'a> UnreachableNodes<'a> {
 /// Declares the next batch of held nodes lost, if it is due. Batches are limited in size and rate.
 fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_storm: bool) {
     let hold_for = config.hold_for;
-    let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
+    let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.failover_batch_interval);
     if now >= next && !is_storm {
         let mut due: Vec<(Timestamp, Name)> = health.held.iter().map(|(node, since)| (*since, node.clone())).collect();
         due.retain(|(since, _)| now - *since >= hold_for);
@@ -177,7 +177,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
     match health.held.values().min() {
         None => health.last_batch = None,
         Some(since) => {
-            let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
+            let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.failover_batch_interval);
             health.held_until = (*since + hold_for).max(next);
         }
     }

@@ -76,8 +76,8 @@ pub fn grant_singleton_lease(
 
 /// Returns the part of `changes` that is allowed now. A singleton moves in two steps: it is removed first, and placed once its holder has
 /// released it.
-pub(super) fn permitted(state: &State, changes: Vec<Change>) -> Vec<Change> {
-    let permitted = changes.into_iter().filter_map(|change| match &change.kind {
+pub(super) fn permitted_changes(state: &State, changes: Vec<Change>) -> Vec<Change> {
+    let permitted_changes = changes.into_iter().filter_map(|change| match &change.kind {
         ChangeKind::Move { from, .. } if state.is_singleton(&change.replica) => {
             let kind = ChangeKind::Remove { from: from.clone() };
             Some(Change { kind, ..change })
@@ -85,7 +85,7 @@ pub(super) fn permitted(state: &State, changes: Vec<Change>) -> Vec<Change> {
         ChangeKind::Place { to } if state.holders.get(&change.replica).is_some_and(|node| *node != to.node) => None,
         _ => Some(change),
     });
-    permitted.collect()
+    permitted_changes.collect()
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
         let to = crate::state::sample::assignment("n2", "a");
         let kinds = |state: &State, kind| {
             let change = Change { replica: replica("web/0"), kind, reason: String::new() };
-            permitted(state, vec![change]).into_iter().map(|change| change.kind).collect::<Vec<_>>()
+            permitted_changes(state, vec![change]).into_iter().map(|change| change.kind).collect::<Vec<_>>()
         };
         let moved = kinds(&sample.state, ChangeKind::Move { from: name("n1"), to: to.clone() });
         assert_eq!(moved, [ChangeKind::Remove { from: name("n1") }]);

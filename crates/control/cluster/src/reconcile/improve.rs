@@ -139,7 +139,7 @@ fn to_proposal(
     let measured = MeasuredInputs {
         usage: forecasts.usage.len() as u32,
         traffic: state.services.keys().filter(|name| !state.measured_traffic(name).is_empty()).count() as u32,
-        risks: state.risks.keys().filter(|node| state.avoided(node).is_some()).count() as u32,
+        risks: state.risks.keys().filter(|node| state.avoided_risk_level(node).is_some()).count() as u32,
         forecasts: forecasts.expected.len() as u32,
     };
     RebalanceProposal {

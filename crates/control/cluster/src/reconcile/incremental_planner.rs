@@ -81,7 +81,7 @@ impl NodeInputs {
             drivers: record.drivers.clone(),
             foreign_ports,
             reported,
-            risk: state.avoided(node),
+            risk: state.avoided_risk_level(node),
             clock_error: record.clock.and_then(|_| state.clock_error(node)),
             reserved: state.reservations.on(node),
         })
@@ -108,7 +108,7 @@ impl IncrementalPlanner {
 
     /// Returns the changes that the placement of `state` would need if all replicas left `nodes` at once. The state
     /// must have been solved before.
-    pub(super) fn without(&mut self, state: &State, nodes: &[&Name]) -> Vec<Change> {
+    pub(super) fn plan_without_nodes(&mut self, state: &State, nodes: &[&Name]) -> Vec<Change> {
         let Some(spec) = state.spec.clone() else { return Vec::new() };
         let hosts: Vec<Host> = nodes
             .iter()

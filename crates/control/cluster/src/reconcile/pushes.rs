@@ -9,7 +9,7 @@ use icefield_spec::{Millis, Timestamp};
 use crate::{Command, State};
 
 /// The time for which a step of a push may still be in flight after the push's lease expires.
-const MARGIN: Millis = Millis::new(2_000);
+const LEASE_MARGIN: Millis = Millis::new(2_000);
 
 /// Returns the next command for an interrupted push. `undone` holds the pushes whose rollback was already proposed. A rollback is proposed
 /// only once: if it is rejected, the branch is moved to the running commit instead.
@@ -17,7 +17,7 @@ pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> 
     let (name, pending_update) = state.repositories.iter().find_map(|(name, repository)| {
         let pending_update = repository.pending_update.as_ref()?;
         let continues_run =
-            repository.queue.iter().any(|ticket| ticket.id == pending_update.ticket && ticket.until + MARGIN > now);
+            repository.queue.iter().any(|ticket| ticket.id == pending_update.ticket && ticket.until + LEASE_MARGIN > now);
         (!continues_run).then_some((name, pending_update))
     })?;
     if undone.insert(pending_update.ticket)

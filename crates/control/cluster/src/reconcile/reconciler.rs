@@ -197,7 +197,7 @@ impl Reconciler {
                 Some((basis, solution)) if basis == state.basis => solution,
                 _ => self.planner.solve(state, suspects, &foreign_ports),
             };
-            let changes = holders::permitted(state, changes);
+            let changes = holders::permitted_changes(state, changes);
             let settled = changes.is_empty();
             (changes, PlacementOutcome { settled, unplaced })
         });

@@ -11,7 +11,7 @@ use crate::state::{EventDetails, EventRecord, PlacementEvent};
 use crate::{Command, State};
 
 /// The label under which the placement engine knows the risk of a node.
-pub(super) const LABEL: &str = "risk-of-failing";
+pub(super) const RISK_LABEL: &str = "risk-of-failing";
 /// The maximum number of replicas that leave in one step.
 const MAX_CONCURRENT_MOVES: usize = 4;
 /// The minimum interval between steps.
@@ -20,7 +20,7 @@ const MOVE_INTERVAL: Millis = Millis::new(5_000);
 /// Returns the preferences that penalize at-risk nodes for every replica. Spread constraints still outweigh them.
 pub(super) fn costs() -> [Prefer; 2] {
     [(RiskLevel::Raised, -30), (RiskLevel::High, -100)].map(|(level, weight)| Prefer {
-        label: LABEL.into(),
+        label: RISK_LABEL.into(),
         value: level.to_string(),
         weight,
     })
@@ -37,7 +37,7 @@ pub(super) fn due(
     now: Timestamp,
 ) -> Option<Command> {
     let has_replicas = |node: &Name| state.placed.on_node(node.as_str()).next().is_some();
-    let is_left = |node: &&Name| state.avoided(node) == Some(RiskLevel::High) && has_replicas(node);
+    let is_left = |node: &&Name| state.avoided_risk_level(node) == Some(RiskLevel::High) && has_replicas(node);
     let nodes: Vec<&Name> = state.risks.keys().filter(is_left).collect();
     let has_left = |event: &EventRecord| matches!(&event.details, EventDetails::Placement { event: PlacementEvent::Moved { from, .. }, .. } if state.risks.contains_key(from));
     let mut recent = state.events.iter().rev().take_while(|event| event.at <= now && now - event.at < MOVE_INTERVAL);
@@ -48,10 +48,10 @@ pub(super) fn due(
         let ChangeKind::Move { from, to } = &change.kind else { return None };
         let risk = state.risks.get(from).filter(|risk| risk.level == RiskLevel::High)?;
         let reason = format!("{from} has a {risk}");
-        (state.avoided(&to.node).is_none() && !state.is_singleton(&change.replica))
+        (state.avoided_risk_level(&to.node).is_none() && !state.is_singleton(&change.replica))
             .then_some(Change { reason, ..change })
     };
     let from = (state.basis, seen.health().suspects.clone());
-    moves.update(from, || planner.without(state, &nodes).into_iter().filter_map(with_reason).collect());
+    moves.update(from, || planner.plan_without_nodes(state, &nodes).into_iter().filter_map(with_reason).collect());
     moves.step(state, seen, planner, MAX_CONCURRENT_MOVES, now)
 }

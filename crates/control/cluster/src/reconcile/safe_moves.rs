@@ -5,7 +5,7 @@ use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{ServiceName, Timestamp};
 
 use super::desired_replicas::DesiredReplicas;
-use super::holders::permitted;
+use super::holders::permitted_changes;
 use super::incremental_planner::IncrementalPlanner;
 use super::replica_view::{ReplicaHealth, ReplicaView};
 use crate::observe::Observations;
@@ -168,7 +168,7 @@ impl<K: PartialEq> PendingMoves<K> {
         if changes.len() > most {
             changes = planner.fitting(state, &changes[..most])?;
         }
-        let changes = permitted(state, changes);
+        let changes = permitted_changes(state, changes);
         (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
     }
 }

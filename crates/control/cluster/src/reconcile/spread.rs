@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Service, ServiceName, Timestamp};
 
-use super::holders::permitted;
+use super::holders::permitted_changes;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::SafeMoves;
 use crate::observe::Observations;
@@ -38,14 +38,14 @@ pub(super) fn due(
         return None;
     }
     let changes =
-        permitted(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
+        permitted_changes(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 
 /// Returns true if `node` has no risk, which would drive replicas off again, and no recent event.
 fn is_stable(state: &State, node: &Name, now: Timestamp) -> bool {
     let mut recent = state.events.iter().rev().take_while(|event| event.at <= now && now - event.at < STABLE_FOR);
-    state.avoided(node).is_none()
+    state.avoided_risk_level(node).is_none()
         && !recent.any(|event| matches!(&event.details, EventDetails::Node { node: of, .. } if of == node))
 }
 

@@ -11,7 +11,7 @@ use crate::state::{Usage, VolumeRecord, VolumeStep, VolumeUpdate};
 use crate::{Command, State};
 
 /// The maximum number of updates in one command.
-const BATCH: usize = 500;
+const MAX_UPDATES: usize = 500;
 
 /// Diffs the volume records against the nodes' reports, whenever either has changed.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl VolumeSync {
             self.last_synced = Some((state.basis, seen.inventory_revision()));
         }
         updates.retain(|update| unsolicited_by(state, update).is_none_or(|node| seen.may_record_volumes(node, now)));
-        updates.truncate(BATCH);
+        updates.truncate(MAX_UPDATES);
         if updates.is_empty() {
             return None;
         }

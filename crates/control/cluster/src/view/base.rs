@@ -38,7 +38,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
         updated: number(view.count(NodeProgress::Updated)),
         unsupported: number(view.count(NodeProgress::Unsupported)),
         pending: number(view.pending()),
-        held: number(view.left_behind().count()),
+        held: number(view.skipped_nodes().count()),
         rollout: rollout(view, record),
     }
 }
@@ -46,7 +46,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
 fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
     let rollout = &record.rollout;
     let unable = view.count(NodeProgress::Unsupported);
-    let held = view.left_behind().count();
+    let held = view.skipped_nodes().count();
     let message = match rollout.state {
         RolloutState::Progressing => base_waits_for(view).unwrap_or_default(),
         RolloutState::Done if unable > 0 => {
@@ -54,7 +54,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         }
         RolloutState::Done if held > 0 => {
             let first: Vec<String> =
-                view.left_behind().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
+                view.skipped_nodes().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
             let mut message = format!("{held} of its nodes remain on another system: {}", first.join(", "));
             if held > view.count(NodeProgress::Lost) {
                 message += &format!("; `icefield rollout retry base/{}` switches them", view.name);
@@ -66,7 +66,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         }
         _ => rollout.message.clone(),
     };
-    let is_waiting = view.stopped_by().is_some()
+    let is_waiting = view.blocking_base().is_some()
         && view.count(NodeProgress::InProgress) == 0
         && rollout.paused.is_none()
         && rollout.phase != RolloutPhase::Held;

@@ -14,7 +14,7 @@ const MAX_FALLBACK_PEERS: usize = 4;
 /// The maximum number of peers that a node is given.
 const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
-const ZONE: &str = "zone";
+const ZONE_LABEL: &str = "zone";
 
 /// The peer-to-peer distribution tree of a closure, over the nodes that have or need it.
 ///
@@ -52,7 +52,7 @@ impl ClosureDistribution {
             }
             let observed = seen.node(node.as_str());
             let labels = state.spec.as_deref().and_then(|spec| Some(state.labels(&spec.fleet_node(node.as_str())?)));
-            let zone = labels.and_then(|labels| labels.get(ZONE).cloned()).unwrap_or_default();
+            let zone = labels.and_then(|labels| labels.get(ZONE_LABEL).cloned()).unwrap_or_default();
             let candidate = Candidate {
                 lacks: !observed.is_some_and(|observed| has(state, observed, hash)),
                 order: Revision::of(&(hash, &node)),

@@ -9,7 +9,7 @@ use crate::reconcile::preview_drain;
 
 /// Returns what draining `node` would do, or what is left to do if it is draining already; `None` if no such node has joined.
 pub fn drain_report(state: &State, seen: &Observations, node: &Name, now: Timestamp) -> Option<DrainReport> {
-    if !state.nodes.contains_key(node) && !state.has_unseen(node) {
+    if !state.nodes.contains_key(node) && !state.is_unseen_node(node) {
         return None;
     }
     let status = node_status(state, seen, node)?;

@@ -5,7 +5,7 @@ use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec};
 
-use super::weights::weigh;
+use super::weights::set_endpoint_weights;
 use crate::State;
 use crate::observe::{Observations, is_healthy};
 
@@ -52,7 +52,7 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
             all.retain(|endpoint| !may_be_starting(endpoint));
         }
     }
-    weigh(state, service, &mut all);
+    set_endpoint_weights(state, service, &mut all);
     all
 }
 

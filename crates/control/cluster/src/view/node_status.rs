@@ -34,7 +34,7 @@ pub fn node_status(state: &State, seen: &Observations, name: &Name) -> Option<No
         return Some(declared_node(state, seen, &declared));
     }
     let known = state.nodes.get(name).map(|record| undeclared_node(state, seen, name, record));
-    known.or_else(|| state.has_unseen(name).then(|| unseen_node(name)))
+    known.or_else(|| state.is_unseen_node(name).then(|| unseen_node(name)))
 }
 
 /// Returns the status of a node of which only the name is known.

@@ -7,19 +7,19 @@ use icefield_spec::ServiceName;
 use crate::State;
 
 /// The weight of a replica with an even share.
-const EVEN: f64 = 10_000.0;
+const EVEN_WEIGHT: f64 = 10_000.0;
 /// The maximum weight of a replica, as a multiple of an even share.
 const HEADROOM: f64 = 2.0;
 
 /// Sets the endpoint weights of `service`, if a canary has a traffic share or at-risk nodes are avoided.
-pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpoint]) {
+pub(super) fn set_endpoint_weights(state: &State, service: &ServiceName, endpoints: &mut [Endpoint]) {
     let canary = canary_shares(state, service, endpoints);
-    if canary.is_none() && endpoints.iter().all(|endpoint| state.avoided(&endpoint.node).is_none()) {
+    if canary.is_none() && endpoints.iter().all(|endpoint| state.avoided_risk_level(&endpoint.node).is_none()) {
         return;
     }
     let mut shares = canary.unwrap_or_else(|| vec![1.0; endpoints.len()]);
     for (share, endpoint) in shares.iter_mut().zip(&*endpoints) {
-        *share *= match state.avoided(&endpoint.node) {
+        *share *= match state.avoided_risk_level(&endpoint.node) {
             None => 1.0,
             Some(RiskLevel::Raised) => 0.5,
             Some(RiskLevel::High) => 0.1,
@@ -56,7 +56,7 @@ fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -
 fn capped_weights(shares: &[f64]) -> impl Iterator<Item = u16> {
     let loads = shares.iter().map(|share| share * shares.len() as f64);
     let most = loads.clone().fold(HEADROOM, f64::max);
-    loads.map(move |load| (EVEN * (1.0 + (load - 1.0) * (HEADROOM - 1.0) / (most - 1.0))).round() as u16)
+    loads.map(move |load| (EVEN_WEIGHT * (1.0 + (load - 1.0) * (HEADROOM - 1.0) / (most - 1.0))).round() as u16)
 }
 
 #[cfg(test)]

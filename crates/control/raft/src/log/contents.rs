@@ -89,7 +89,7 @@ impl Contents {
     }
 
     /// Returns the number of the newest file that can be removed, together with all files before it.
-    pub(super) fn last_obsolete(&self) -> Option<u64> {
+    pub(super) fn last_obsolete_file(&self) -> Option<u64> {
         let needed = match self.entries.front() {
             Some(first) => first.file,
             None => *self.files.last_key_value()?.0,

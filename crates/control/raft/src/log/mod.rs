@@ -92,8 +92,8 @@ impl LogFiles {
     /// Removes the files that are no longer needed. The oldest go first, so that there is never a gap between the
     /// remaining ones.
     fn remove_obsolete(&self) -> io::Result<()> {
-        let last_obsolete = self.contents().last_obsolete();
-        while let Some(oldest) = self.contents().files.first_entry().filter(|file| Some(*file.key()) <= last_obsolete) {
+        let last_obsolete_file = self.contents().last_obsolete_file();
+        while let Some(oldest) = self.contents().files.first_entry().filter(|file| Some(*file.key()) <= last_obsolete_file) {
             self.disk.remove(&name(*oldest.key()))?;
             oldest.remove();
         }

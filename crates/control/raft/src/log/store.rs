@@ -32,7 +32,7 @@ struct SharedLog {
 
 impl LogStore {
     /// The maximum size of the entries in one message to another server, in bytes.
-    const MAX_MESSAGE: usize = 4 << 20;
+    const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
     /// Opens the log, or creates it if there is none.
     pub(crate) async fn open(disk: Arc<dyn Disk>) -> Result<Self, DirectoryError> {
@@ -122,7 +122,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, Self::MAX_MESSAGE).await
+        self.read(start..end, Self::MAX_MESSAGE_BYTES).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

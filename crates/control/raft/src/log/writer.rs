@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::{Change, LogError, LogFiles};
-use crate::blocking::{blocking, is_single};
+use crate::blocking::{blocking, is_single_threaded};
 use crate::types::{LogId, TypeConfig};
 
 /// Writes the log on a dedicated thread, so that fsync does not block other tasks.
@@ -62,7 +62,7 @@ impl LogWriter {
         let (jobs, mut queue) = unbounded_channel();
         let progress = Arc::new(Progress { flushed: Arc::new(last.into()), committed: Mutex::default() });
         let shared = Arc::clone(&progress);
-        let writing = if is_single() {
+        let writing = if is_single_threaded() {
             WriterThread::Task(tokio::spawn(async move {
                 while let Some(first) = queue.recv().await {
                     let mut write = Write::gather(first, &mut queue, &shared);

@@ -53,7 +53,7 @@ impl Observations {
 
     /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server not stalled.
     pub(crate) fn is_outdated(&self, node: &str, now: Timestamp) -> bool {
-        let within = self.usual.max(self.pace).max(Self::MIN_EXPECTED_GAP) * 2;
+        let within = self.usual.max(self.heartbeat_interval).max(Self::MIN_EXPECTED_GAP) * 2;
         self.nodes.get(node).is_none_or(|observed| now - self.confirmed_at(observed) > within)
     }
 
@@ -73,7 +73,7 @@ impl Observations {
     }
 
     /// Returns the last computed 75th percentile of heartbeat gaps.
-    pub(crate) fn usual_gap(&self) -> Millis {
+    pub(crate) fn usual_heartbeat_gap(&self) -> Millis {
         self.usual
     }
 

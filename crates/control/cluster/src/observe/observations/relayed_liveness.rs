@@ -18,7 +18,7 @@ pub(super) struct Session {
 
 impl Session {
     /// The idle timeout of a session.
-    const EXPIRY: Millis = Millis::new(120_000);
+    const IDLE_TIMEOUT: Millis = Millis::new(120_000);
 
     /// Returns the heartbeat age of its nodes. If their server fails, they have a whole lease to find another one.
     pub(super) fn heartbeat_age(&self, now: Timestamp, stalled_for: Millis) -> Millis {
@@ -31,10 +31,10 @@ impl Observations {
     pub fn renew_session(&mut self, liveness: &LivenessReport, now: Timestamp) -> bool {
         let id = liveness.session;
         for (node, silence) in &liveness.overdue {
-            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.relayed_by.contains(&id)) else {
+            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.relay_sessions.contains(&id)) else {
                 continue;
             };
-            observed.relayed_by.retain(|session| *session != id);
+            observed.relay_sessions.retain(|session| *session != id);
             if now - *silence > observed.last_seen_at {
                 observed.last_seen_at = now - *silence;
                 observed.stalled_for = self.stalled_for;
@@ -48,8 +48,8 @@ impl Observations {
 
     /// Assigns a node that has just sent a heartbeat to the relay `session`.
     pub fn record_liveness(&mut self, node: &Name, session: u64) {
-        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relayed_by.contains(&session)) {
-            observed.relayed_by.push(session);
+        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relay_sessions.contains(&session)) {
+            observed.relay_sessions.push(session);
         }
     }
 
@@ -61,22 +61,22 @@ impl Observations {
 
     fn forget_sessions(&mut self, now: Timestamp) {
         let stalled_for = self.stalled_for;
-        let is_over = |session: &Session| session.heartbeat_age(now, stalled_for) > Session::EXPIRY;
+        let is_over = |session: &Session| session.heartbeat_age(now, stalled_for) > Session::IDLE_TIMEOUT;
         if !self.sessions.values().any(is_over) {
             return;
         }
-        let relayed = self.nodes.iter().filter(|(_, observed)| !observed.relayed_by.is_empty());
+        let relayed = self.nodes.iter().filter(|(_, observed)| !observed.relay_sessions.is_empty());
         for node in relayed.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
             self.catch_up(&node);
         }
         self.sessions.retain(|_, session| !is_over(session));
         for observed in self.nodes.values_mut() {
-            observed.relayed_by.retain(|session| self.sessions.contains_key(session));
+            observed.relay_sessions.retain(|session| self.sessions.contains_key(session));
         }
     }
 
     pub(super) fn sessions_of<'a>(&'a self, observed: &'a NodeObservation) -> impl Iterator<Item = &'a Session> {
-        observed.relayed_by.iter().filter_map(|session| self.sessions.get(session))
+        observed.relay_sessions.iter().filter_map(|session| self.sessions.get(session))
     }
 
     /// Returns the time at which a node's report was last confirmed.

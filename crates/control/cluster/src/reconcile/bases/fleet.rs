@@ -25,7 +25,7 @@ pub(super) struct FleetRollout<'a> {
 #[derive(Debug, Default)]
 struct Batch<'a> {
     /// A base that has failed, is paused or is held.
-    stopped_by: Option<&'a Name>,
+    blocking_base: Option<&'a Name>,
     /// The shared canary phase of the bases that are too small for their own.
     canary_phase: CanaryPhase<'a>,
 }
@@ -74,15 +74,15 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
     let mut views: Vec<BaseView<'a>> = spec.bases.keys().filter_map(view).collect();
     let mut fleet = FleetRollout::default();
     for view in &views {
-        for member in view.members.iter().filter(|member| view.blocks_others(member)) {
+        for member in view.members.iter().filter(|member| view.blocks_other_bases(member)) {
             fleet.moving.insert(member.node, view.update.max_unavailable);
             fleet.zones.insert(member.zone.clone());
         }
         let batch = fleet.batches.entry(view.record.batch).or_default();
         let rollout = &view.record.rollout;
         let is_inactive = rollout.is_in_progress() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
-        if view.has_failed() || is_inactive && batch.stopped_by.is_none() {
-            batch.stopped_by = Some(view.name);
+        if view.has_failed() || is_inactive && batch.blocking_base.is_none() {
+            batch.blocking_base = Some(view.name);
         }
         if view.shares_canary_phase() {
             batch.canary_phase.add(view);
@@ -115,8 +115,8 @@ impl<'a> BaseView<'a> {
     }
 
     /// Returns the other base in this batch that blocks this rollout, if any.
-    pub(crate) fn stopped_by(&self) -> Option<&'a Name> {
-        let other = self.fleet.batches[&self.record.batch].stopped_by?;
+    pub(crate) fn blocking_base(&self) -> Option<&'a Name> {
+        let other = self.fleet.batches[&self.record.batch].blocking_base?;
         (other != self.name && self.record.rollout.state == RolloutState::Progressing).then_some(other)
     }
 

@@ -11,7 +11,7 @@ use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::{BaseNode, BaseRecord};
 
 /// The label that names a node's zone. Nodes without it form a zone together.
-const ZONE: &str = "zone";
+const ZONE_LABEL: &str = "zone";
 
 /// The progress of a node of a base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl<'a> BaseView<'a> {
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
                 _ => NodeProgress::Old,
             };
-            let zone = state.labels(node).get(ZONE).cloned().unwrap_or_default();
+            let zone = state.labels(node).get(ZONE_LABEL).cloned().unwrap_or_default();
             members.push(Member { node: view, zone, requested_at, report, progress });
         }
         Some(Self {
@@ -126,7 +126,7 @@ impl<'a> BaseView<'a> {
     }
 
     /// Returns the nodes that run another system, and that the rollout does not wait for, each with the reason.
-    pub(crate) fn left_behind(&self) -> impl Iterator<Item = (&'a Name, &'static str)> {
+    pub(crate) fn skipped_nodes(&self) -> impl Iterator<Item = (&'a Name, &'static str)> {
         self.members.iter().filter_map(|member| {
             let reason = match member.progress {
                 NodeProgress::Held => "was rolled back",

@@ -39,7 +39,7 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
             None => format!("waiting for {node} to apply the new system"),
         });
     }
-    if let Some(other) = view.stopped_by() {
+    if let Some(other) = view.blocking_base() {
         return Some(format!("waiting for base {other}, which changed in the same apply"));
     }
     if let Some(node) = view.fleet.moving.keys().next() {

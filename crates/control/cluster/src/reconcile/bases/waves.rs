@@ -15,18 +15,18 @@ use super::view::{BaseView, Member, NodeProgress};
 impl BaseView<'_> {
     /// Returns up to `most` nodes to switch to the new system in the next wave.
     pub(super) fn next(&self, most: usize) -> Vec<Name> {
-        if !self.seen.health().held.is_empty() || self.stopped_by().is_some() {
+        if !self.seen.health().held.is_empty() || self.blocking_base().is_some() {
             return Vec::new();
         }
         let old: Vec<&Member<'_>> = self.members.iter().filter(|member| member.progress == NodeProgress::Old).collect();
-        let moving: Vec<&Member<'_>> = self.members.iter().filter(|member| self.may_be_moving(member)).collect();
+        let moving: Vec<&Member<'_>> = self.members.iter().filter(|member| self.may_be_switching(member)).collect();
         let zones: BTreeSet<&str> = moving.iter().map(|member| member.zone.as_str()).collect();
         // Nodes that came back or changed zones may exceed the limit. Then those that are switching must first complete
         // that, or run out of time, before they are asked to switch again.
         let is_few = zones.len() <= 1 && moving.len() <= self.update.max_unavailable as usize;
         let free = old.iter().filter(|member| {
             self.already_runs_target(member)
-                || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
+                || (self.may_be_switching(member) && (is_few || self.is_past_deadline(member)))
         });
         let next: Vec<Name> = free.take(most).map(|member| member.node.clone()).collect();
         if !next.is_empty() || zones.len() > 1 {
@@ -40,7 +40,7 @@ impl BaseView<'_> {
             .copied()
             .or(self.fleet.zones.first().map(String::as_str))
             .or_else(|| left.map(|member| member.zone.as_str()).min());
-        let down = |member: &&Member<'_>| member.progress == NodeProgress::Unknown || self.may_be_moving(member);
+        let down = |member: &&Member<'_>| member.progress == NodeProgress::Unknown || self.may_be_switching(member);
         let down: BTreeSet<&Name> = self
             .members
             .iter()
@@ -60,14 +60,14 @@ impl BaseView<'_> {
     }
 
     /// Returns true if a node counts against the limits of other bases. One that has failed or is overdue must not stop them for ever.
-    pub(super) fn blocks_others(&self, member: &Member<'_>) -> bool {
+    pub(super) fn blocks_other_bases(&self, member: &Member<'_>) -> bool {
         let has_failed =
             member.report.is_some_and(|report| matches!(report.state, SystemState::RolledBack | SystemState::Failed));
         let rollout = &self.record.rollout;
         let is_watched = member.progress == NodeProgress::InProgress
             && rollout.state != RolloutState::Failed
             && rollout.paused.is_none();
-        is_watched || self.may_be_moving(member) && !has_failed && !self.is_past_deadline(member)
+        is_watched || self.may_be_switching(member) && !has_failed && !self.is_past_deadline(member)
     }
 
     /// Returns true if a node already runs the target system without a switch request.
@@ -78,7 +78,7 @@ impl BaseView<'_> {
     }
 
     /// Returns true if a node may be switching systems: its agent reports that, or has not acknowledged the request yet.
-    fn may_be_moving(&self, member: &Member<'_>) -> bool {
+    fn may_be_switching(&self, member: &Member<'_>) -> bool {
         let is_unproven =
             || member.requested_at.is_some_and(|requested_at| !requested_at.progress.is_ready_long_enough());
         match member.progress {

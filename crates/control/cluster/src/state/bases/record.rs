@@ -86,7 +86,7 @@ impl SwitchProgress {
     }
 
     /// Returns true if the node is uncordoned after the switch, because it was drained only for the reboot.
-    pub(in crate::state) const fn uncordons(self) -> bool {
+    pub(in crate::state) const fn should_uncordon(self) -> bool {
         match self {
             Self::Requested { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
             Self::Ready { .. } => false,

@@ -111,9 +111,9 @@ impl State {
             };
             let gone: Vec<Name> = record.nodes.keys().filter(|node| !is_of(node)).cloned().collect();
             for node in gone {
-                let uncordons = record.nodes.remove(&node).is_some_and(|left| left.progress.uncordons());
+                let should_uncordon = record.nodes.remove(&node).is_some_and(|left| left.progress.should_uncordon());
                 if let Some(known) = self.nodes.get_mut(&node)
-                    && uncordons
+                    && should_uncordon
                 {
                     known.draining = false;
                 }
@@ -184,9 +184,9 @@ impl State {
             BaseStep::Drain { node } => return self.drain_node(at, name, node),
             BaseStep::AllowReboot { node } => {
                 let requested_at = of(record, &node)?;
-                requested_at.progress = SwitchProgress::MayReboot { uncordon: requested_at.progress.uncordons() };
+                requested_at.progress = SwitchProgress::MayReboot { uncordon: requested_at.progress.should_uncordon() };
                 requested_at.since = at;
-                self.refresh([&node]);
+                self.refresh_node_configs([&node]);
                 return Ok(Effect::Basis);
             }
             BaseStep::MarkReady { node } => return self.mark_node_ready(at, name, node),
@@ -196,7 +196,7 @@ impl State {
                     !(nodes.contains(node) && requested_at.progress.is_ready_long_enough())
                 });
                 let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
-                self.refresh(&nodes);
+                self.refresh_node_configs(&nodes);
                 event
             }
             BaseStep::RolloutAction { action } => {
@@ -253,7 +253,7 @@ impl State {
                     .max(record.rollout.started),
                 since: at,
                 progress: SwitchProgress::Requested {
-                    uncordon: before.is_some_and(|before| before.progress.uncordons()),
+                    uncordon: before.is_some_and(|before| before.progress.should_uncordon()),
                 },
                 held: false,
             };
@@ -264,7 +264,7 @@ impl State {
         for node in &nodes {
             events.add(system(node, SystemEvent::Requested { system: record.target.clone() }));
         }
-        self.refresh(&nodes);
+        self.refresh_node_configs(&nodes);
         self.log_all(events);
         Ok(Effect::Basis)
     }
@@ -274,7 +274,7 @@ impl State {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let requested_at = of(record, &node)?;
         requested_at.progress =
-            SwitchProgress::Draining { uncordon: requested_at.progress.uncordons() || !known.draining };
+            SwitchProgress::Draining { uncordon: requested_at.progress.should_uncordon() || !known.draining };
         requested_at.since = at;
         known.draining = true;
         self.log(at, system(&node, SystemEvent::Draining));
@@ -285,7 +285,7 @@ impl State {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let requested_at = of(record, &node)?;
         let proven = requested_at.system.clone();
-        let uncordoned = requested_at.progress.uncordons();
+        let uncordoned = requested_at.progress.should_uncordon();
         requested_at.progress = SwitchProgress::Ready { rebooted: requested_at.progress.may_reboot() };
         requested_at.since = at;
         if let Some(known) = self.nodes.get_mut(&node)
@@ -300,7 +300,7 @@ impl State {
     fn skip_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let requested_at = of(record, &node)?;
-        let uncordon = requested_at.progress.uncordons();
+        let uncordon = requested_at.progress.should_uncordon();
         requested_at.progress = requested_at.progress.uncordoned();
         requested_at.held = true;
         requested_at.since = at;
@@ -331,12 +331,12 @@ impl State {
             system: entry.system.clone(),
             requested_at: at.max(requested_at.requested_at + Millis::new(1)),
             since: at,
-            progress: SwitchProgress::Requested { uncordon: requested_at.progress.uncordons() },
+            progress: SwitchProgress::Requested { uncordon: requested_at.progress.should_uncordon() },
             held: true,
         };
         let event = SystemEvent::Returned { system: entry.system.clone(), base: base.clone() };
         record.systems.insert(Revision::of(&entry.system), entry.system.clone());
-        self.refresh([node]);
+        self.refresh_node_configs([node]);
         self.log(at, system(node, event));
         Ok(Effect::Basis)
     }

@@ -51,7 +51,7 @@ impl State {
         let volumes = self.volumes.clone();
         let moves = self.moves.clone();
         let applied = self.execute_as(version, command, author.as_ref());
-        self.refresh(&self.nodes_with_changed_volumes(&volumes, &moves));
+        self.refresh_node_configs(&self.nodes_with_changed_volumes(&volumes, &moves));
         self.set_event_clock_error(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
             if lasting != self.scales {

@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::count::count;
-use crate::state::specs::precondition::span;
+use crate::state::specs::precondition::format_duration;
 
 /// A machine's condition was raised or cleared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl NodeConditionEvent {
     pub(super) fn message(&self, machine: &Identity) -> String {
         match self {
             Self::Unreachable => "not responding".into(),
-            Self::Reachable { after } => format!("responding again after {}", span(*after)),
+            Self::Reachable { after } => format!("responding again after {}", format_duration(*after)),
             Self::FullDisk(disk) => {
                 let until = match machine {
                     Identity::Server(_) => "rejects writes",

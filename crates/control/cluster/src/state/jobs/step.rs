@@ -165,7 +165,7 @@ impl State {
         self.holders.forget(replica);
         if let Some(node) = self.placed.get(replica).map(|assignment| assignment.node.clone()) {
             self.placed.remove(version, replica);
-            self.refresh([&node]);
+            self.refresh_node_configs([&node]);
         }
     }
 

@@ -20,7 +20,7 @@ pub enum ClockGrade {
 
 impl State {
     /// Returns true if the spec declares a time source for a node.
-    pub(crate) fn has_time(&self, node: &Name) -> bool {
+    pub(crate) fn has_time_source(&self, node: &Name) -> bool {
         self.spec
             .as_ref()
             .is_some_and(|spec| spec.fleet_node(node.as_str()).is_some_and(|node| spec.time_source_of(&node).is_some()))
@@ -29,7 +29,7 @@ impl State {
     /// Returns the largest error of a node's clock, if the node has a time source and its clock a bound.
     pub(crate) fn clock_error(&self, node: &Name) -> Option<Nanos> {
         match self.nodes.get(node)?.clock? {
-            ClockGrade::Within(error) => self.has_time(node).then_some(error),
+            ClockGrade::Within(error) => self.has_time_source(node).then_some(error),
             ClockGrade::Unbounded => None,
         }
     }

@@ -20,7 +20,7 @@ impl State {
     }
 
     /// Starts a new generation for each of `nodes` whose config has changed.
-    pub(in crate::state) fn refresh<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Name>) {
+    pub(in crate::state) fn refresh_node_configs<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Name>) {
         for node in nodes {
             let Some(hash) = self.plan(node).map(|plan| plan.hash()) else { continue };
             if let Some(record) = self.nodes.get_mut(node)

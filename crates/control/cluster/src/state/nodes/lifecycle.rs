@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Returns true if `node` is one of [`Self::unseen_nodes`].
-    pub fn has_unseen(&self, node: &Name) -> bool {
+    pub fn is_unseen_node(&self, node: &Name) -> bool {
         self.trust.enrolled.contains_key(&Identity::Node(node.clone()))
             && self.nodes.get(node).is_none_or(|record| record.removed)
     }
@@ -66,7 +66,7 @@ impl State {
         action: NodeAction,
     ) -> Result<Effect, Rejection> {
         let declared = self.declares(node.as_str());
-        if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.has_unseen(node) {
+        if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.is_unseen_node(node) {
             Arc::make_mut(&mut self.trust).remove_member(&Identity::Node(node.clone()), at);
             self.log(at, EventDetails::Node { node: node.clone(), event: NodeEvent::RemovedUnseen });
             return Ok(Effect::Noted);
@@ -102,7 +102,7 @@ impl State {
             return Ok(Effect::Nothing);
         }
         if action == NodeAction::Uncordon && self.forbid_restart(node) {
-            self.refresh([node]);
+            self.refresh_node_configs([node]);
         }
         self.log(at, EventDetails::Node { node: node.clone(), event });
         Ok(Effect::Basis)

@@ -15,7 +15,7 @@ impl State {
     }
 
     /// Returns the level of a node's risk, if it has one and is to be avoided for it.
-    pub(crate) fn avoided(&self, node: &Name) -> Option<RiskLevel> {
+    pub(crate) fn avoided_risk_level(&self, node: &Name) -> Option<RiskLevel> {
         if self.risk_policy() == Some(RiskPolicy::Avoid) { self.risks.get(node).map(|risk| risk.level) } else { None }
     }
 

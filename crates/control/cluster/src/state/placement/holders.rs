@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Returns the node that must release `replica` before it can be placed at `to`.
-    pub(in crate::state) fn holder_before(&self, replica: &ReplicaId, to: &Assignment) -> Option<&Name> {
+    pub(in crate::state) fn blocking_holder(&self, replica: &ReplicaId, to: &Assignment) -> Option<&Name> {
         let holder = self.holders.get(replica).or_else(|| {
             let becomes = self.is_singletons_revision(&replica.service, to.revision);
             if becomes { self.placed.get(replica).map(|assignment| &assignment.node) } else { None }
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// Records that `from` may still run a replica that was taken off it, if the replica is a singleton.
-    pub(in crate::state) fn hold_removed(&mut self, replica: &ReplicaId, from: &Name) {
+    pub(in crate::state) fn record_former_holder(&mut self, replica: &ReplicaId, from: &Name) {
         if self.is_singleton(replica) {
             self.holders.0.insert(replica.clone(), from.clone());
         }

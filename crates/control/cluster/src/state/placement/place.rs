@@ -45,7 +45,7 @@ impl State {
                     self.put(version, replica, to, Decision { reason, at });
                 }
                 ChangeKind::Remove { from } => {
-                    self.hold_removed(&replica, &from);
+                    self.record_former_holder(&replica, &from);
                     nodes.insert(from);
                     self.placed.remove(version, &replica);
                     self.forget_size(&replica);
@@ -57,7 +57,7 @@ impl State {
         self.attach_volumes(version, &services, &mut events);
         self.update_rebalance(&mut events);
         self.reservations.claimed.clear();
-        self.refresh(&nodes);
+        self.refresh_node_configs(&nodes);
         self.log_all(events);
         for (replica, reason) in lost {
             self.lose_attempt(at, &replica, &reason);
@@ -136,7 +136,7 @@ impl State {
         if let Some(node) = self.pinned_to(replica).filter(|node| **node != to.node) {
             return Err(PlaceRejection::Pinned { replica: id(), node: target(), pinned_to: node.clone() });
         }
-        if let Some(node) = self.holder_before(replica, to) {
+        if let Some(node) = self.blocking_holder(replica, to) {
             return Err(PlaceRejection::Held { replica: id(), node: target(), holder: node.clone() });
         }
         if self.unit(&replica.service, to.revision).is_none() {

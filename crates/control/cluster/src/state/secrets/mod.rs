@@ -86,7 +86,7 @@ impl Secrets {
     }
 
     /// Grants the cluster key to one server only.
-    pub fn grant_alone(&mut self, server: &str, public: PublicKey, sealed: SealedClusterKey) {
+    pub fn grant_key_exclusively(&mut self, server: &str, public: PublicKey, sealed: SealedClusterKey) {
         self.servers = BTreeMap::from([(server.to_owned(), public.clone())]);
         if let Some(key) = &mut self.key {
             key.granted = BTreeMap::from([(server.to_owned(), Grant { public, sealed })]);

@@ -148,14 +148,14 @@ impl State {
         let (now, later) = self.consumers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
         self.log(at, EventDetails::Secret(event));
-        self.refresh(&self.gateway_nodes(None));
+        self.refresh_node_configs(&self.gateway_nodes(None));
         let Some(spec) = self.spec_with_newest() else {
             self.forget_versions();
             return Ok(effect);
         };
         let before = self.spec.clone();
         let events = self.adopt(version, at, spec);
-        self.refresh(&self.nodes_with_changed_sinks(before.as_deref()));
+        self.refresh_node_configs(&self.nodes_with_changed_sinks(before.as_deref()));
         self.log_all(events);
         Ok(Effect::Basis)
     }
@@ -170,7 +170,7 @@ impl State {
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
-        self.refresh(&self.gateway_nodes(None));
+        self.refresh_node_configs(&self.gateway_nodes(None));
         Ok(self.effect_on_gateways(id))
     }
 
@@ -222,7 +222,7 @@ impl State {
         let servers = record.granted.iter().map(|(server, grant)| (server.clone(), grant.public.clone()));
         secrets.servers = servers.collect();
         secrets.key = Some(record);
-        self.refresh(&self.gateway_nodes(None));
+        self.refresh_node_configs(&self.gateway_nodes(None));
         let event = if before.is_none() { SecretEvent::KeyCreated } else { SecretEvent::KeyReplaced };
         self.log(at, EventDetails::Secret(event));
         Ok(Effect::Noted)

@@ -50,7 +50,7 @@ impl State {
             return Effect::Nothing;
         }
         let events = self.replace_spec(version, Arc::new(spec), events);
-        self.refresh(&self.nodes_with_changed_mesh(Some(&before)));
+        self.refresh_node_configs(&self.nodes_with_changed_mesh(Some(&before)));
         self.log_all(events);
         Effect::Basis
     }

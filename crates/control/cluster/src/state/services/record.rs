@@ -61,7 +61,7 @@ impl ServiceRecord {
     }
 
     /// Returns true if `revision` is only kept for an undo.
-    pub(in crate::state) fn is_past(&self, revision: &Revision) -> bool {
+    pub(in crate::state) fn is_rollback_only(&self, revision: &Revision) -> bool {
         self.previous.as_ref() == Some(revision) || self.earlier.contains(revision)
     }
 
@@ -134,7 +134,7 @@ impl ServiceRecord {
 
     /// Returns true if no replica may start yet: the service never ran, and its dependencies are not ready or have
     /// failed.
-    pub fn is_held_back(&self) -> bool {
+    pub fn is_blocked_by_dependencies(&self) -> bool {
         !self.rollout.is_over() && self.rollout.phase == RolloutPhase::Waiting && self.rollout.from.is_none()
     }
 
@@ -297,11 +297,11 @@ impl ServiceRecord {
 
 /// Returns the first phase of a rollout.
 fn first_phase(from: Option<Revision>, service: &Service) -> RolloutPhase {
-    if service.after.is_empty() { begun_phase(from, service) } else { RolloutPhase::Waiting }
+    if service.after.is_empty() { phase_after_dependencies(from, service) } else { RolloutPhase::Waiting }
 }
 
 /// Returns the phase of a rollout after the service's dependencies are ready.
-pub(in crate::state) fn begun_phase(from: Option<Revision>, service: &Service) -> RolloutPhase {
+pub(in crate::state) fn phase_after_dependencies(from: Option<Revision>, service: &Service) -> RolloutPhase {
     let tries_first = from.is_some() && service.update.kind != Strategy::Rolling;
     if tries_first { RolloutPhase::Trial } else { RolloutPhase::Rolling }
 }

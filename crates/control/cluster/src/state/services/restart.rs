@@ -76,13 +76,13 @@ impl State {
             return Err(RestartRejection::NotPlaced { replica }.into());
         };
         let event = PlacementEvent::Restarted { node: assignment.node.clone() };
-        self.renew(version, at, service, &[index]);
+        self.request_restarts(version, at, service, &[index]);
         self.log(at, EventDetails::Placement { replica, event });
         Ok(Effect::Basis)
     }
 
     /// Asks the agents of these replicas to replace their processes; `version` becomes the number of the restart.
-    pub(in crate::state) fn renew(
+    pub(in crate::state) fn request_restarts(
         &mut self,
         version: StateVersion,
         at: Timestamp,
@@ -99,7 +99,7 @@ impl State {
                 record.restarts.insert(*index, version);
             }
         }
-        self.refresh(&nodes);
+        self.refresh_node_configs(&nodes);
     }
 
     /// Rejects a restart of a service that is no longer declared.

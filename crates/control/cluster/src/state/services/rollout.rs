@@ -6,7 +6,7 @@ use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::{Placement, ReplicaId};
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp, Wait};
 
-use super::record::begun_phase;
+use super::record::phase_after_dependencies;
 use super::rollout_actions::switch_back;
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent};
 use crate::state::{
@@ -35,7 +35,7 @@ impl State {
             return Err(RolloutRejection::OtherTarget { subject: subject(), target: record.target, step: to }.into());
         }
         // A rollout that failed because of its dependencies begins after all when they are ready.
-        let may_begin = step == RolloutStep::Begin && record.is_held_back();
+        let may_begin = step == RolloutStep::Begin && record.is_blocked_by_dependencies();
         if step != RolloutStep::Finish && !record.rollout.is_in_progress() && !may_begin {
             return Err(RolloutRejection::Over { subject: subject() }.into());
         }
@@ -46,7 +46,7 @@ impl State {
             RolloutStep::Advance { indexes } => {
                 let effect = rolled.advance(&indexes)?;
                 if restarts {
-                    self.renew(version, at, service, &indexes);
+                    self.request_restarts(version, at, service, &indexes);
                 }
                 return Ok(effect);
             }
@@ -127,7 +127,7 @@ impl RolloutContext<'_> {
             rollout.ended = None;
         }
         let from = rollout.from;
-        let phase = self.declared.map_or(RolloutPhase::Rolling, |declared| begun_phase(from, declared));
+        let phase = self.declared.map_or(RolloutPhase::Rolling, |declared| phase_after_dependencies(from, declared));
         rollout.enter_phase(phase, self.at);
         Ok(RolloutEvent::Begun)
     }

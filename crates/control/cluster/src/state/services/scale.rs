@@ -117,7 +117,7 @@ impl State {
         }
         let former = self.spec.clone();
         let events = self.adopt(version, at, spec.resolve());
-        self.refresh(&self.nodes_with_changed_mesh(former.as_deref()));
+        self.refresh_node_configs(&self.nodes_with_changed_mesh(former.as_deref()));
         self.log_all(events);
         if let Some(entry) = self.history.back_mut() {
             entry.scaled_to = Some(after);

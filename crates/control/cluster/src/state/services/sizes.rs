@@ -180,9 +180,9 @@ impl State {
                     sizes.granted = BTreeMap::new();
                 });
             }
-            self.renew(version, at, &service, &restarts);
+            self.request_restarts(version, at, &service, &restarts);
         }
-        self.refresh(&nodes);
+        self.refresh_node_configs(&nodes);
         Ok(Effect::Basis)
     }
 

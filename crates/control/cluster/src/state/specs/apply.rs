@@ -28,7 +28,7 @@ impl State {
         changed.extend(self.gateway_nodes(before.as_deref()));
         changed.extend(self.nodes_with_changed_mesh(before.as_deref()));
         changed.extend(self.nodes_with_sizes(before.as_deref()));
-        self.refresh(&changed);
+        self.refresh_node_configs(&changed);
         self.log_all(events);
         Ok(Effect::Basis)
     }

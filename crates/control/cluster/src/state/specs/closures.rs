@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{Effect, State};
 
 /// The garbage collection grace period of an unused closure. A saved plan may still need it.
-const GRACE: Millis = Millis::new(24 * 3_600_000);
+const GC_GRACE_PERIOD: Millis = Millis::new(24 * 3_600_000);
 
 /// A closure that nodes trust.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ impl State {
         }
         // Systems are large, so those of earlier specs are not kept.
         used.extend(self.spec.iter().flat_map(|spec| spec.bases.values()).flat_map(|base| &base.system));
-        self.closures.iter().filter(move |(root, closure)| used.contains(root) || now - closure.published < GRACE)
+        self.closures.iter().filter(move |(root, closure)| used.contains(root) || now - closure.published < GC_GRACE_PERIOD)
     }
 
     pub(in crate::state) fn publish_closure(&mut self, root: StorePath, mut closure: CachedClosure) -> Effect {

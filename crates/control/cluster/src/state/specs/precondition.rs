@@ -73,11 +73,11 @@ fn line(now: Timestamp, entry: &HistoryEntry) -> String {
 
 /// Describes how long before `now` something happened.
 pub fn ago(now: Timestamp, at: Timestamp) -> String {
-    format!("{} ago", span(now - at))
+    format!("{} ago", format_duration(now - at))
 }
 
 /// Formats a duration in its largest fitting unit.
-pub(in crate::state) fn span(duration: Millis) -> String {
+pub(in crate::state) fn format_duration(duration: Millis) -> String {
     let seconds = duration.get() / 1_000;
     match seconds {
         0..120 => format!("{seconds} s"),

@@ -296,9 +296,9 @@ fn a_node_that_never_sent_a_heartbeat_can_be_removed() {
     };
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
-    assert!(cluster.sample.state.has_unseen(&name("n1")));
+    assert!(cluster.sample.state.is_unseen_node(&name("n1")));
     assert!(matches!(remove(&mut cluster), Applied::Done(_)));
-    assert!(!cluster.admits(&own) && !cluster.sample.state.has_unseen(&name("n1")));
+    assert!(!cluster.admits(&own) && !cluster.sample.state.is_unseen_node(&name("n1")));
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl State {
             }
             // A rollout may still roll back. Units that are only kept for an undo do not count.
             if let Some(record) = self.services.get(&owner.service) {
-                let live = record.units.iter().filter(|(revision, _)| !record.is_past(revision));
+                let live = record.units.iter().filter(|(revision, _)| !record.is_rollback_only(revision));
                 units.extend(live.map(|(_, planned)| &*planned.unit));
             }
         }

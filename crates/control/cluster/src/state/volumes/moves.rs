@@ -164,7 +164,7 @@ impl State {
             records.extend(copies);
         });
         if self.placed.get(replica).is_some() {
-            self.hold_removed(replica, &from);
+            self.record_former_holder(replica, &from);
             self.placed.remove(version, replica);
         }
         self.forget_units(&BTreeSet::from([replica.service.clone()]));

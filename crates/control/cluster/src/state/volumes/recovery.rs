@@ -45,7 +45,7 @@ impl State {
         for (replica, node) in unplanned {
             // A singleton, such as one on a Ceph device, must have stopped there before it starts where it is placed.
             if self.is_singleton(replica) {
-                self.hold_removed(replica, node);
+                self.record_former_holder(replica, node);
                 self.placed.remove(version, replica);
             }
         }
@@ -57,6 +57,6 @@ impl State {
 
     fn refresh_all(&mut self) {
         let nodes: Vec<Name> = self.nodes.keys().cloned().collect();
-        self.refresh(&nodes);
+        self.refresh_node_configs(&nodes);
     }
 }

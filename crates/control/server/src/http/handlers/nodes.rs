@@ -30,7 +30,7 @@ pub(crate) async fn node(
     let node = name(&node)?;
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| {
-        if state.nodes.contains_key(&node) || state.has_unseen(&node) {
+        if state.nodes.contains_key(&node) || state.is_unseen_node(&node) {
             return Ok(Command::Node { at: app.clock.now(), node: node.clone(), action });
         }
         Err(not_found(&node))
