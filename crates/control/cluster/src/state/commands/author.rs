@@ -27,7 +27,7 @@ pub struct Author {
 
 impl Author {
     /// The maximum length of [`Self::subject`] in characters, because the path is untrusted and is stored in the audit log.
-    pub const SUBJECT: usize = 300;
+    pub const MAX_SUBJECT_CHARS: usize = 300;
 
     /// Returns the entry for the audit log.
     pub fn facts(self, revision: Option<Revision>, outcome: String) -> AuditRecord {

@@ -138,7 +138,7 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
         actor: actor(&caller, &presented),
         from,
         operation: operation.id.to_owned(),
-        subject: path.chars().take(Author::SUBJECT).collect(),
+        subject: path.chars().take(Author::MAX_SUBJECT_CHARS).collect(),
         namespaces: state.with_environments(caller.namespaces(), None),
     };
     match allows(&caller, operation.access, operation.parameter("node", path)) {

@@ -140,7 +140,7 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
     let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
     let author = Author {
         actor: format!("user {}", session.user),
-        subject: subject.chars().take(Author::SUBJECT).collect(),
+        subject: subject.chars().take(Author::MAX_SUBJECT_CHARS).collect(),
         ..author.clone()
     };
     app.audit(author.facts(None, format!("logged in as {}", session.permissions))).await?;
