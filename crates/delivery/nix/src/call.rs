@@ -136,7 +136,7 @@ impl<'a> Call<'a> {
                     transcript.add(line);
                 }
                 Ok(Output::Stdout(all)) => response = all,
-                Ok(Output::OutputTooLarge) => return Ok(Outcome::OutputTooLarge),
+                Ok(Output::TooLarge) => return Ok(Outcome::OutputTooLarge),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
                     Some(status) => return Ok(Outcome::Finished(status, response)),
@@ -172,7 +172,7 @@ enum Outcome {
     /// The process timed out.
     TimedOut,
     /// Stdout exceeded [`MAX_STDOUT`].
-    OutputTooLarge,
+    TooLarge,
     /// The process exceeded this memory limit.
     OutOfMemory(Bytes),
 }
@@ -184,7 +184,7 @@ enum Output {
     /// All of stdout.
     Stdout(String),
     /// Stdout exceeded [`MAX_STDOUT`].
-    OutputTooLarge,
+    TooLarge,
 }
 
 /// Reads stdout and stderr on threads. The channel closes once both reach EOF, and applies backpressure while it is full.
@@ -198,7 +198,7 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
             // If reading fails halfway, the response cannot be parsed, which the caller reports.
             let _ = stdout.read_to_end(&mut response);
             let _ = sender.send(match stdout.limit() {
-                0 => Output::OutputTooLarge,
+                0 => Output::TooLarge,
                 _ => Output::Stdout(String::from_utf8_lossy(&response).into_owned()),
             });
         });
