@@ -1,6 +1,6 @@
 //! The autoscaler's decisions. They do no I/O and read no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::NodeState;
 use icefield_spec::{Millis, Name, Timestamp};
@@ -21,6 +21,8 @@ pub(super) struct Pending {
     pub(super) starts: BTreeMap<Name, Start>,
     /// Only this drain is ours; machines that users drain are never stopped.
     pub(super) drain: Option<Drain>,
+/// The machines to stop, with the time of the next attempt. Their names are not reused meanwhile.
+pub(super) stops: BTreeMap<Name, Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -34,9 +36,11 @@ pub(super) struct Start {
 pub(super) struct Drain {
     pub(super) node: Name,
     pub(super) since: Timestamp,
-    /// True if the stop command may have run.
-    pub(super) stopping: bool,
 }
+
+/// One of the user's two commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Hook { Start, Stop }
 
 /// A node of the pool, which may have no machine.
 #[derive(Debug)]
@@ -58,6 +62,8 @@ pub(super) struct Observation {
     pub(super) desired_size: usize,
     /// True if nothing runs on the node of the pending drain any more.
     pub(super) drained: bool,
+/// The hook commands that are running.
+pub(super) hooks: BTreeSet<(Hook, Name)>,
 }
 
 impl Observation {
@@ -80,32 +86,40 @@ pub(super) struct Cooldowns {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ScaleAction {
     Start(Vec<Name>),
-    /// Stop a machine that did not join in time.
-    Abandon(Name),
     /// Drain the first of these whose replicas can move without downtime.
     DrainOneOf(Vec<Name>),
     CancelDrain(Name),
-    Stop(Name),
+/// Remove a drained or timed-out machine from the cluster, so that nothing can be scheduled on it while it stops.
+Remove(Name),
+Stop(Name),
+CancelStop(Name),
 }
 
 /// Returns the next action, if any. Machines that have joined must no longer be in `pending`.
 pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns) -> Option<ScaleAction> {
     if let Some((name, _)) = pending.starts.iter().find(|(_, start)| pool.now > start.since + TIMEOUT) {
-        return Some(ScaleAction::Abandon(name.clone()));
+        return Some(ScaleAction::Remove(name.clone()));
     }
 
-    let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched);
+    let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched || pool.hooks.contains(&(Hook::Start, name.clone())));
     let missing =
         pool.desired_size.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
     if let Some(drain) = &pending.drain {
         return continue_drain(pool, drain, missing > 0);
     }
 
-    if missing > 0 && pool.now >= cooldowns.scale_up {
+for (name, retry_at) in &pending.stops {
+if pool.hooks.contains(&(Hook::Stop, name.clone())) { continue; }
+// A user has joined a machine under this name, or kept the old one from being removed.
+if pool.node(name).is_some_and(|node| node.joined) { return Some(ScaleAction::CancelStop(name.clone())); }
+if pool.now >= *retry_at { return Some(ScaleAction::Stop(name.clone())); }
+}
+
+if missing > 0 && pool.now >= cooldowns.scale_up {
         let mut free: Vec<Name> = pool
             .nodes
             .iter()
-            .filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name))
+            .filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name)).filter(|(name, _)| !pending.stops.contains_key(name))
             .map(|(name, _)| name.clone())
             .collect();
         // An interrupted start may have created its machine, so it is repeated before another one is paid for.
@@ -127,29 +141,15 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
 }
 
 fn continue_drain(pool: &Observation, drain: &Drain, needed: bool) -> Option<ScaleAction> {
-    let stop = Some(ScaleAction::Stop(drain.node.clone()));
-    let cancel = Some(ScaleAction::CancelDrain(drain.node.clone()));
-    let Some(node) = pool.node(&drain.node) else { return cancel };
-    // The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
-    if node.has_volumes || matches!(node.state, NodeState::Ready | NodeState::Cordoned) {
-        return cancel;
-    }
-    if drain.stopping && node.replicas == 0 {
-        return stop;
-    }
-    if needed || node.state != NodeState::Draining {
-        return cancel;
-    }
-    if pool.drained {
-        return stop;
-    }
-    if pool.now > drain.since + TIMEOUT { cancel } else { None }
+// The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
+let removable = !needed && pool.node(&drain.node).is_some_and(|node| node.state == NodeState::Draining && !node.has_volumes);
+if removable && pool.drained { Some(ScaleAction::Remove(drain.node.clone())) } else if !removable || pool.now > drain.since + TIMEOUT { Some(ScaleAction::CancelDrain(drain.node.clone())) } else { None }
 }
 
 #[cfg(test)]
 mod tests {
     use NodeState::{Draining, Joining, Lost, Ready, Suspect};
-    use ScaleAction::{Abandon, CancelDrain, DrainOneOf, Stop};
+    use ScaleAction::{CancelDrain, CancelStop, DrainOneOf, Remove, Stop};
 
     use super::*;
 
@@ -165,11 +165,11 @@ mod tests {
         let node = |(number, &state)| {
             (web(number), PoolNode { state, joined: state != Joining, replicas: 0, at_risk: false, has_volumes: false })
         };
-        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), desired_size, drained: false }
+        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), desired_size, drained: false, hooks: BTreeSet::new() }
     }
 
-    fn while_draining(pool: &Observation, stopping: bool) -> Option<ScaleAction> {
-        let drain = Some(Drain { node: web(2), since: NOW, stopping });
+    fn while_draining(pool: &Observation) -> Option<ScaleAction> {
+        let drain = Some(Drain { node: web(2), since: NOW });
         decide(pool, &Pending { drain, ..Pending::default() }, NO_COOLDOWN)
     }
 
@@ -183,11 +183,11 @@ mod tests {
     #[test]
     fn a_start_is_repeated_if_interrupted_and_abandoned_after_the_timeout() {
         let mut pool = pool(&[Joining, Joining], 1);
-        let pending = |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), drain: None };
+        let pending = |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), ..Pending::default() };
         assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), None);
         assert_eq!(decide(&pool, &pending(false), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(2)])));
         pool.now = LATER;
-        assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), Some(Abandon(web(2))));
+        assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), Some(Remove(web(2))));
     }
 
     #[test]
@@ -201,25 +201,33 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_stopped_only_when_it_is_empty_and_not_needed() {
+    fn a_machine_is_removed_only_when_it_is_empty_and_not_needed() {
         let mut pool = pool(&[Ready, Draining], 1);
-        assert_eq!(while_draining(&pool, false), None);
+        assert_eq!(while_draining(&pool), None);
         pool.now = LATER;
-        assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
+        assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
         pool.drained = true;
-        assert_eq!(while_draining(&pool, false), Some(Stop(web(2))));
+        assert_eq!(while_draining(&pool), Some(Remove(web(2))));
         pool.desired_size = 2;
-        assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
+        assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
     }
 
-    #[test]
-    fn an_interrupted_stop_is_finished_unless_the_node_is_back_in_use() {
-        for state in [Draining, Lost, Joining] {
-            let mut pool = pool(&[Ready, state], 2);
-            assert_eq!(while_draining(&pool, true), Some(Stop(web(2))));
-            pool.nodes[1].1.has_volumes = true;
-            assert_eq!(while_draining(&pool, true), Some(CancelDrain(web(2))));
-        }
-        assert_eq!(while_draining(&pool(&[Ready, Ready], 1), true), Some(CancelDrain(web(2))));
-    }
+#[test]
+fn a_drain_is_cancelled_if_the_node_was_uncordoned_or_has_data() {
+assert_eq!(while_draining(&pool(&[Ready, Ready], 1)), Some(CancelDrain(web(2))));
+let mut pool = Observation { drained: true, ..pool(&[Ready, Draining], 1) };
+pool.nodes[1].1.has_volumes = true;
+assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
+}
+
+#[test]
+fn a_pending_stop_reserves_its_name_without_blocking_scale_up() {
+let next = |pool: &Observation, retry_at| decide(pool, &Pending { stops: [(web(1), retry_at)].into(), ..Pending::default() }, NO_COOLDOWN);
+assert_eq!(next(&pool(&[Ready], 1), NOW), Some(CancelStop(web(1))));
+let mut pool = pool(&[Joining, Joining], 2);
+assert_eq!(next(&pool, NOW), Some(Stop(web(1))));
+assert_eq!(next(&pool, LATER), Some(ScaleAction::Start(vec![web(2)])));
+pool.hooks.insert((Hook::Stop, web(1)));
+assert_eq!(next(&pool, NOW), Some(ScaleAction::Start(vec![web(2)])));
+}
 }

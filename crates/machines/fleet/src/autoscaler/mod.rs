@@ -5,6 +5,7 @@
 
 mod capacity;
 mod decide;
+mod hooks;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,7 +14,6 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
-use futures_util::future::join_all;
 use icefield_api::operations::AddNote;
 use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
 use icefield_client::Client;
@@ -26,11 +26,13 @@ use icefield_spec::{Millis, Name, Spec, Timestamp};
 use tokio::process::Command;
 
 use self::capacity::{any_is_empty, current_spec, expected_replicas, lacks_capacity, needed_machines};
-use self::decide::{Cooldowns, Drain, Observation, Pending, PoolNode, ScaleAction, Start, TIMEOUT, decide};
+use self::decide::{Cooldowns, Drain, Hook, Observation, Pending, PoolNode, ScaleAction, Start, TIMEOUT, decide};
+use self::hooks::Hooks;
 use crate::join::{TokenHolder, create_token};
 use crate::known_cluster::KnownCluster;
 
 const START_BACKOFF: Millis = Millis::new(60_000);
+const STOP_BACKOFF: Millis = Millis::new(30_000);
 
 /// The settings of an [`Autoscaler`].
 #[derive(Debug)]
@@ -65,7 +67,7 @@ pub struct Autoscaler<'a> {
     reporter: &'a dyn Reporter,
     state_file: PathBuf,
     _lock: File,
-    pending: Pending,
+    pending: Pending, hooks: Hooks,
     cooldowns: Cooldowns,
     opened: Timestamp,
     /// The longest time that a machine took to join.
@@ -113,7 +115,7 @@ impl<'a> Autoscaler<'a> {
             config,
             reporter,
             state_file,
-            _lock: lock,
+            _lock: lock, hooks: Hooks::default(),
             pending,
             cooldowns,
             opened,
@@ -127,7 +129,7 @@ impl<'a> Autoscaler<'a> {
             () = self.poll() => {}
             _ = shutdown => {}
         }
-        if let Some(Drain { node, stopping: false, .. }) = &self.pending.drain {
+        if let Some(Drain { node, .. }) = &self.pending.drain {
             self.client.node(node, NodeAction::Uncordon).await?;
             self.record(|pending| pending.drain = None)?;
         }
@@ -154,7 +156,8 @@ impl<'a> Autoscaler<'a> {
     }
 
     async fn cycle(&mut self) -> Result<(), CommandError> {
-        let pool = self.observe().await?;
+        self.finish_hooks().await?;
+let pool = self.observe().await?;
         if pool.desired_size >= pool.usable() + self.pending.starts.len() {
             self.delay_scale_down();
         }
@@ -163,11 +166,6 @@ impl<'a> Autoscaler<'a> {
             None => {}
             Some(ScaleAction::Start(nodes)) => self.start(&nodes, &reason).await?,
             Some(ScaleAction::DrainOneOf(nodes)) => self.drain_one(&nodes, &reason).await?,
-            Some(ScaleAction::Abandon(node)) => {
-                self.stop(&pool, &node).await?;
-                self.record(|pending| pending.starts.remove(&node))?;
-                self.event(format!("stopped machine {node}: it did not join within {TIMEOUT}")).await;
-            }
             Some(ScaleAction::CancelDrain(node)) => {
                 if let Some(NodeState::Draining | NodeState::Suspect | NodeState::Lost) =
                     pool.node(&node).map(|node| node.state)
@@ -178,19 +176,46 @@ impl<'a> Autoscaler<'a> {
                 self.delay_scale_down();
                 self.event(format!("cancelled the drain of {node}")).await;
             }
-            Some(ScaleAction::Stop(node)) => {
-                self.record(|pending| {
-                    pending.drain = Some(Drain { node: node.clone(), since: pool.now, stopping: true })
-                })?;
-                self.stop(&pool, &node).await?;
-                self.record(|pending| pending.drain = None)?;
-                self.event(format!("stopped machine {node}")).await;
-            }
-        }
-        Ok(())
-    }
+            Some(ScaleAction::Remove(node)) => {
+self.record(|pending| pending.stops.insert(node.clone(), pool.now))?;
+if pool.node(&node).is_some_and(|node| node.joined) { self.client.node(&node, NodeAction::Remove).await?; }
+if self.pending.starts.contains_key(&node) {
+self.record(|pending| pending.starts.remove(&node))?;
+self.event(format!("machine {node} did not join within {TIMEOUT}")).await;
+} else { self.record(|pending| pending.drain = None)?; }
+}
+Some(ScaleAction::Stop(node)) => {
+let lock = self.state_file.with_file_name(format!("stop-{node}.lock"));
+self.hooks.stop(&self.config.stop, node, lock);
+}
+Some(ScaleAction::CancelStop(node)) => self.record(|pending| pending.stops.remove(&node))?,
+}
+Ok(())
+}
 
-    async fn observe(&mut self) -> Result<Observation, CommandError> {
+async fn finish_hooks(&mut self) -> Result<(), CommandError> {
+while let Some((hook, node, result)) = self.hooks.next_finished() {
+match (hook, result) {
+(Hook::Start, Ok(())) => self.record(|pending| { pending.starts.entry(node).and_modify(|start| start.launched = true); })?,
+// The start stays pending: the command may have created a machine, which is stopped if it never joins.
+(Hook::Start, Err(error)) => {
+self.cooldowns.scale_up = now() + START_BACKOFF;
+self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
+}
+(Hook::Stop, Ok(())) => {
+self.record(|pending| pending.stops.remove(&node))?;
+self.event(format!("stopped machine {node}")).await;
+}
+(Hook::Stop, Err(error)) => {
+self.record(|pending| pending.stops.insert(node.clone(), now() + STOP_BACKOFF))?;
+self.event(format!("cannot stop {node}: {error}; retrying in {STOP_BACKOFF}")).await;
+}
+}
+}
+Ok(())
+}
+
+async fn observe(&mut self) -> Result<Observation, CommandError> {
         let spec = applied_spec(&self.client).await?;
         let status = self.client.status(None, NO_WAIT).await?;
         self.finish_starts(&status).await?;
@@ -220,11 +245,10 @@ impl<'a> Autoscaler<'a> {
             has_volumes: with_data.contains(&node.name),
         };
         let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect();
-        let mut pool = Observation { now: now(), nodes, desired_size: needed, drained };
+        let mut pool = Observation { now: now(), nodes, desired_size: needed, drained, hooks: self.hooks.running().clone() };
 
         // Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
-        if !self.pending.starts.values().any(|start| start.launched)
-            && lacks_capacity(&spec, &status, &self.config.pool)
+        if lacks_capacity(&spec, &status, &self.config.pool)
         {
             pool.desired_size = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
         }
@@ -261,30 +285,15 @@ impl<'a> Autoscaler<'a> {
         let since = now();
         // Set first, so that a failure to create tokens backs off too.
         self.cooldowns.scale_up = since + START_BACKOFF;
-        let mut tokens = Vec::new();
         for node in nodes {
-            tokens.push(create_token(&self.client, TokenHolder::Node(Some(node.clone())), TIMEOUT).await?.reveal());
+            let token = create_token(&self.client, TokenHolder::Node(Some(node.clone())), TIMEOUT).await?;
             self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: false }))?;
-            self.event(format!("starting machine {node}: {reason}")).await;
+            self.hooks.start(&self.config.start, node.clone(), &token.reveal());
+self.event(format!("starting machine {node}: {reason}")).await;
         }
         self.cooldowns.scale_up = since;
 
-        let results =
-            join_all(nodes.iter().zip(tokens).map(|(node, token)| run_hook(&self.config.start, node, Some(token))))
-                .await;
-        for (node, result) in nodes.iter().zip(results) {
-            match result {
-                Ok(()) => {
-                    self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: true }))?
-                }
-                Err(error) => {
-                    self.cooldowns.scale_up = now() + START_BACKOFF;
-                    self.record(|pending| pending.starts.remove(node))?;
-                    self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
-                }
-            }
-        }
-        Ok(())
+                Ok(())
     }
 
     async fn drain_one(&mut self, candidates: &[Name], reason: &str) -> Result<(), CommandError> {
@@ -298,7 +307,7 @@ impl<'a> Autoscaler<'a> {
             let report = self.client.drain_report(node).await?;
             if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.outcome)) {
                 self.record(|pending| {
-                    pending.drain = Some(Drain { node: node.clone(), since: now(), stopping: false })
+                    pending.drain = Some(Drain { node: node.clone(), since: now() })
                 })?;
                 self.client.node(node, NodeAction::Drain).await?;
                 self.event(format!("draining {node}: {reason}")).await;
@@ -308,15 +317,6 @@ impl<'a> Autoscaler<'a> {
         Ok(())
     }
 
-    async fn stop(&self, pool: &Observation, node: &Name) -> Result<(), CommandError> {
-        run_hook(&self.config.stop, node, None)
-            .await
-            .map_err(|error| CommandError::caused_by(format!("cannot stop {node}"), &error))?;
-        if pool.node(node).is_some_and(|node| node.joined) {
-            self.client.node(node, NodeAction::Remove).await?;
-        }
-        Ok(())
-    }
 
     fn delay_scale_down(&mut self) {
         self.cooldowns.scale_down = now() + self.config.scale_down_delay;
@@ -340,17 +340,3 @@ impl<'a> Autoscaler<'a> {
     }
 }
 
-/// Runs the user's start or stop command.
-async fn run_hook(script: &str, node: &Name, token: Option<String>) -> io::Result<()> {
-    let mut command = Command::new("sh");
-    command
-        .args(["-c", script])
-        .env("ICEFIELD_NODE", node.as_str())
-        .envs(token.map(|token| ("ICEFIELD_JOIN_TOKEN", token)))
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let status = tokio::time::timeout(TIMEOUT.duration(), command.status())
-        .await
-        .map_err(|_| io::Error::other(format!("the hook command timed out after {TIMEOUT}")))??;
-    if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
-}
