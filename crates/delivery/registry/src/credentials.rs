@@ -1,7 +1,9 @@
 //! The credentials that `podman login` and `docker login` have stored, in auth files or with credential helpers.
 
 use std::path::PathBuf;
-use std::{env, fs};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{env, fs, thread};
 
 use docker_credential::{CredentialRetrievalError, DockerCredential, get_credential_from_reader};
 use icefield_api::{RegistryLogin, SCHEMA};
@@ -10,13 +12,22 @@ use icefield_spec::ImageReference;
 /// The key under which Docker stores the credentials for Docker Hub. Helpers match it literally.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
+/// Long enough to unlock a keyring.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The reason why configured credentials cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
-    /// The auth file is malformed, or its credential helper failed.
+    /// The auth file is malformed, or its credential helper cannot be run.
     #[error(transparent)]
     Retrieval(#[from] CredentialRetrievalError),
-    /// The credential is an OAuth refresh token, which oci-client cannot redeem.
+/// The credential helper failed. Its output is omitted, because it may contain the secret.
+#[error("the credential helper {0} failed")]
+Helper(String),
+/// A credential helper did not respond.
+#[error("the credential helper timed out after {}s", HELPER_TIMEOUT.as_secs())]
+TimedOut,
+/// The credential is an OAuth refresh token, which oci-client cannot redeem.
     #[error("identity tokens are not supported: log in with a password or an access token")]
     IdentityToken,
 }
@@ -26,6 +37,14 @@ pub enum CredentialError {
 /// # Errors
 /// No file has usable credentials, and at least one failed. The caller can still pull a public image anonymously.
 pub fn find_credentials(registry: &str) -> Result<Option<RegistryLogin>, CredentialError> {
+// The library waits for a helper forever.
+let (sender, receiver) = mpsc::channel();
+let registry = registry.to_owned();
+thread::spawn(move || sender.send(search_auth_files(&registry)));
+receiver.recv_timeout(HELPER_TIMEOUT).unwrap_or(Err(CredentialError::TimedOut))
+}
+
+fn search_auth_files(registry: &str) -> Result<Option<RegistryLogin>, CredentialError> {
     let mut result = Ok(None);
     for contents in auth_files().filter_map(|path| fs::read(path).ok()) {
         match find_in(&contents, registry) {
@@ -65,7 +84,8 @@ fn find_in(auth_file: &[u8], registry: &str) -> Result<Option<RegistryLogin>, Cr
             Ok(DockerCredential::UsernamePassword(..)) | Err(CredentialRetrievalError::NoCredentialConfigured) => {}
             Err(CredentialRetrievalError::HelperFailure { stdout, .. }) if stdout.contains("credentials not found") => {
             }
-            Err(error) => return Err(error.into()),
+Err(CredentialRetrievalError::HelperFailure { helper, .. }) => return Err(CredentialError::Helper(helper)),
+Err(error) => return Err(error.into()),
         }
     }
     // Podman also writes keys such as `quay.io/team`, which the library does not match.
