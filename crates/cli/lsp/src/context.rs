@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Component, Path};
 
-use starlark::docs::DocModule;
+use starlark::docs::{DocModule};
 use starlark_lsp::server::{LspContext, LspEvalResult, LspUri, StringLiteralResult};
 
-use crate::document::Documents;
+use crate::document::{read_file, Documents};
 use crate::{builtins, recovery};
 
 pub(crate) struct Context<'a> {
@@ -53,7 +53,7 @@ impl LspContext for Context<'_> {
     fn get_load_contents(&self, uri: &LspUri) -> Result<Option<String>, String> {
         Ok(match self.documents.get(uri.path()) {
             Some(document) => Some(document.text.to_string()),
-            None => fs::read_to_string(uri.path()).ok(),
+            None => read_file(uri.path()),
         })
     }
 
