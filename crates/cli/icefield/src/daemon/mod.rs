@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::logging::log_to_stderr;
+pub(crate) use self::logging::logs_json;
 
 /// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
 pub async fn shutdown_signal() -> Shutdown {
