@@ -65,6 +65,12 @@ function scenarios.diagnostics(root)
   vim.api.nvim_buf_set_lines(library, 1, 2, true, { 'SMALL = "2GiB"' })
   expect_clean(library)
   expect_clean(root)
+
+  -- A team's stack needs no cluster(), and has predefined variables.
+  vim.api.nvim_buf_set_lines(root, 0, -1, true, { "x = missing" })
+  expect_error(root, 0, 4, "missing")
+  vim.api.nvim_buf_set_lines(root, 0, -1, true, { 'service("web", run = exec(["echo", var("environment")]))' })
+  expect_clean(root)
 end
 
 function scenarios.queries(root)

@@ -1,6 +1,5 @@
 //! Tells `starlark_lsp` about Icefield's dialect, globals and `load()` paths. Its trait prescribes `String` errors.
 
-use std::fs;
 use std::path::{Component, Path};
 
 use starlark::docs::{DocModule};

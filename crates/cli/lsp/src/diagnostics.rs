@@ -100,7 +100,7 @@ let text = request.overlay.get(root).cloned().or_else(|| read_file(&directory.jo
 if evaluation.spec.is_some() || text.contains("cluster(") { return evaluation; }
 // Only the fleet's file must call cluster(), so this may be a team's stack or a library.
 let as_stack = evaluate_isolated((self.worker)(), &Request { team: assumed_team(directory), ..request });
-if as_stack.diagnostics.len() < evaluation.diagnostics.len() { as_stack } else { evaluation }
+if as_stack.diagnostics.len() <= evaluation.diagnostics.len() { as_stack } else { evaluation }
 }
 }
 

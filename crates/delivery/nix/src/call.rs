@@ -115,7 +115,7 @@ impl<'a> Call<'a> {
             Outcome::Finished(..) => Err(NixError::Failed { what, output, log }),
             Outcome::Cancelled => Err(NixError::Cancelled { what }),
             Outcome::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
-            Outcome::OutputTooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
+            Outcome::TooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
             Outcome::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
         }
     }
@@ -136,7 +136,7 @@ impl<'a> Call<'a> {
                     transcript.add(line);
                 }
                 Ok(Output::Stdout(all)) => response = all,
-                Ok(Output::TooLarge) => return Ok(Outcome::OutputTooLarge),
+                Ok(Output::TooLarge) => return Ok(Outcome::TooLarge),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
                     Some(status) => return Ok(Outcome::Finished(status, response)),

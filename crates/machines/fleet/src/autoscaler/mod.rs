@@ -10,7 +10,6 @@ mod hooks;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -23,7 +22,6 @@ use icefield_command::format::count;
 use icefield_command::private_files::private_directory;
 use icefield_command::{CommandError, Reporter};
 use icefield_spec::{Millis, Name, Spec, Timestamp};
-use tokio::process::Command;
 
 use self::capacity::{any_is_empty, current_spec, expected_replicas, lacks_capacity, needed_machines};
 use self::decide::{Cooldowns, Drain, Hook, Observation, Pending, PoolNode, ScaleAction, Start, TIMEOUT, decide};
