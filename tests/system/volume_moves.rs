@@ -171,7 +171,10 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     });
     assert_eq!(shop.home("db"), (home.clone(), directory.clone()));
     let events = shop.ok(&["events"]);
-    assert!(events.contains(&format!("move aborted, volumes stay on {home}: destination node {other} is gone")), "{events}");
+    assert!(
+        events.contains(&format!("move aborted, volumes stay on {home}: destination node {other} is gone")),
+        "{events}"
+    );
 
     shop.cluster.agent(other, &["s1"], &[]);
     let is_back = |list: &Value| list["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready");

@@ -210,7 +210,8 @@ impl Kubernetes {
     }
 
     async fn apply_with(&self, object: &Object, more: &str) -> Result<Object, ApiError> {
-        let path = format!("{}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{more}", path(&object.id())?);
+        let path =
+            format!("{}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{more}", path(&object.id())?);
         self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await
     }
 

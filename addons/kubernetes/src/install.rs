@@ -68,7 +68,8 @@ fn role(kind: &str, permissions: &[(&[&str], &[&str])]) -> [Object; 2] {
 
 /// Returns the webhooks for pods with the label, and for all pods of namespaces with it.
 fn webhooks(client: &Value) -> Object {
-    let label = |operator| json!({ "key": keys::PLACEMENT, "operator": operator, "values": [keys::PLACEMENT_LABEL_VALUE] });
+    let label =
+        |operator| json!({ "key": keys::PLACEMENT, "operator": operator, "values": [keys::PLACEMENT_LABEL_VALUE] });
     let others =
         json!({ "key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", NAMESPACE] });
     let webhook = |name: &str, namespaces: Value, pods: Value| {

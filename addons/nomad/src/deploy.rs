@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::{one_line, style};
 use icefield::platform::{
-    EXIT_CHANGES_PENDING, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, confirm, follow,
+    DeployTask, EXIT_CHANGES_PENDING, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, confirm, follow,
     unknown_service, unsupported,
 };
 use icefield::render::Table;
@@ -100,7 +100,9 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
             .hint("use --allow-unplaced to apply anyway");
         return Err(placement_failures.into_iter().fold(error, CommandError::cause));
     }
-    let Intent::Apply { yes, follow: limit } = intent else { return Ok(if changes.is_empty() { 0 } else { EXIT_CHANGES_PENDING }) };
+    let Intent::Apply { yes, follow: limit } = intent else {
+        return Ok(if changes.is_empty() { 0 } else { EXIT_CHANGES_PENDING });
+    };
     if !changes.is_empty() {
         confirm(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
     }

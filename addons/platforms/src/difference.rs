@@ -24,7 +24,8 @@ pub fn summary(differences: &[Difference]) -> Vec<String> {
     sorted.dedup();
     let line = |same: &[&Difference]| {
         let Difference { setting, effect, subject } = same[0];
-        let names: Vec<&str> = same.iter().take(MAX_NAMES_SHOWN).map(|difference| difference.subject.as_str()).collect();
+        let names: Vec<&str> =
+            same.iter().take(MAX_NAMES_SHOWN).map(|difference| difference.subject.as_str()).collect();
         match same.len().saturating_sub(MAX_NAMES_SHOWN) {
             _ if subject.is_empty() => format!("{setting}: {effect}"),
             0 => format!("{setting} of {}: {effect}", names.join(", ")),

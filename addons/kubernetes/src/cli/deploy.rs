@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use icefield::paint::style;
 use icefield::platform::{
-    EXIT_CHANGES_PENDING, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, confirm, follow,
-    local_secret_bytes, secret_variable, unknown_service,
+    DeployTask, EXIT_CHANGES_PENDING, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, confirm,
+    follow, local_secret_bytes, secret_variable, unknown_service,
 };
 use icefield::render::Table;
 use icefield::{CommandError, output};
@@ -94,7 +94,9 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         }
         output::print(&changes(&plan))?;
     }
-    let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { EXIT_CHANGES_PENDING }) };
+    let Intent::Apply { yes, follow } = intent else {
+        return Ok(if plan.changes.is_empty() { 0 } else { EXIT_CHANGES_PENDING });
+    };
     if !plan.changes.is_empty() {
         confirm(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api).await.map_err(|error| {
@@ -166,7 +168,10 @@ fn changes(plan: &Plan) -> String {
             Action::DeleteLater => (style("-").red(), format!("{kinds}, once all is healthy")),
             Action::Update(fields) => {
                 let more = if fields.len() > MAX_FIELDS_SHOWN { ", …" } else { "" };
-                (style("~").yellow(), format!("{kinds}: {}{more}", fields[..fields.len().min(MAX_FIELDS_SHOWN)].join(", ")))
+                (
+                    style("~").yellow(),
+                    format!("{kinds}: {}{more}", fields[..fields.len().min(MAX_FIELDS_SHOWN)].join(", ")),
+                )
             }
         };
         table.row([

@@ -188,8 +188,7 @@ async fn remove_gate(
     if let Some(affinity) = affinity {
         spec["affinity"] = json!({ "nodeAffinity": affinity });
     }
-    let patch =
-        json!({ "metadata": { "uid": uid, "labels": { GATED_LABEL: null }, "annotations": annotations }, "spec": spec });
+    let patch = json!({ "metadata": { "uid": uid, "labels": { GATED_LABEL: null }, "annotations": annotations }, "spec": spec });
     let path = format!("{}?fieldManager={FIELD_MANAGER}-scheduler", path(id)?);
     match api.send(Method::PATCH, &path, Some(("application/strategic-merge-patch+json", &patch))).await {
         Err(error) if !error.is(404) => Err(error),

@@ -28,7 +28,11 @@ impl Compiler<'_> {
         );
         self.findings.differ([
             (!trusted_proxies.is_empty(), "trusted_proxies", "the GatewayClass's settings apply instead"),
-            (*connections != Gateway::DEFAULT_MAX_CONNECTIONS, "connections", "the GatewayClass's settings apply instead"),
+            (
+                *connections != Gateway::DEFAULT_MAX_CONNECTIONS,
+                "connections",
+                "the GatewayClass's settings apply instead",
+            ),
         ]);
         // The controller names the gateway's own objects like this, and Istio trusts that identity.
         self.claim(ObjectId::new("ServiceAccount", &self.namespace_of(name), &format!("{}-{class}", name.name())));

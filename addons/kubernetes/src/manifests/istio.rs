@@ -30,12 +30,14 @@ impl Compiler<'_> {
         let (Some(mode), Some(_)) = (self.options.istio, &self.spec.mesh) else { return };
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
             match self.spec.mesh_member(workload.name) {
-                Some(_) => {
-                    self.findings.reject("network = \"host\"", "Istio cannot protect hostNetwork pods; exclude the service from the mesh")
-                }
-                None => self
-                    .findings
-                    .differs("network = \"host\"", "the workload has no mesh identity, so services with strict mTLS reject it"),
+                Some(_) => self.findings.reject(
+                    "network = \"host\"",
+                    "Istio cannot protect hostNetwork pods; exclude the service from the mesh",
+                ),
+                None => self.findings.differs(
+                    "network = \"host\"",
+                    "the workload has no mesh identity, so services with strict mTLS reject it",
+                ),
             }
             return;
         }

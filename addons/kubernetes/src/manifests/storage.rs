@@ -128,7 +128,8 @@ impl Compiler<'_> {
             }
             (VolumeSource::Host, kind) => {
                 let size = if declared.size.is_none() { ", of 1GiB" } else { "" };
-                self.findings.differs("volumes", format!("each volume becomes a PVC in the default StorageClass{size}"));
+                self.findings
+                    .differs("volumes", format!("each volume becomes a PVC in the default StorageClass{size}"));
                 let WorkloadKind::Job(_) = kind else { return None };
                 let metadata = self.meta_of(name, &format!("-{volume}"));
                 self.emit(Object::new(&claim(metadata, declared.size)));

@@ -201,7 +201,11 @@ impl JobWriter<'_> {
             Some(Wait::Hold(hold)) => hold,
             _ => Millis::new(0),
         };
-        self.findings.differ([(hold.get() > 0, "bake_time", "every new replica must stay healthy for the whole bake time")]);
+        self.findings.differ([(
+            hold.get() > 0,
+            "bake_time",
+            "every new replica must stay healthy for the whole bake time",
+        )]);
         let min_healthy_time = nanos(update.healthy_for + hold);
         let healthy_deadline = nanos(update.deadline + hold).max(min_healthy_time + 1_000_000_000);
         group.update = Some(api::UpdateStrategy {

@@ -277,7 +277,9 @@ impl JobWriter<'_> {
                     ..Default::default()
                 });
             }
-            _ => self.findings.reject("nixos(), microvm()", "Nomad has no task driver for NixOS containers or microVMs"),
+            _ => {
+                self.findings.reject("nixos(), microvm()", "Nomad has no task driver for NixOS containers or microVMs")
+            }
         }
         let (command, args) = words.split_first()?;
         task.config.extend([("command", json!(command)), ("args", json!(args))]);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::QasmError;
 use super::declarations::Symbol;
-use super::lexer::{Token, index_after_brackets, find, group};
+use super::lexer::{Token, find, group, index_after_brackets};
 use super::lower::Lowering;
 
 /// The tokens that end the right operand of a shift.
@@ -79,7 +79,9 @@ impl Lowering<'_> {
         let Some((_, angle)) = computed else { return Ok(()) };
         let compares = |pair: &[Token]| pair[1].is_any(&["<", ">"]) || pair[0].is_any(&["=", "!"]) && pair[1].is("=");
         match tokens.windows(2).any(compares) && find(tokens, "->").is_none() {
-            true => Err(angle.error("a computed angle cannot be compared").hint("assign the expression to an angle variable first")),
+            true => Err(angle
+                .error("a computed angle cannot be compared")
+                .hint("assign the expression to an angle variable first")),
             false => Ok(()),
         }
     }

@@ -92,7 +92,8 @@ impl Registry {
 
     /// Returns the running cluster like [`Self::find`], or an error if there is none.
     pub fn require(&self, data: Option<&Path>) -> Result<Running, CommandError> {
-        let none = || CommandError::new("no dev cluster is running").hint("start a dev cluster with `icefield dev FILE`");
+        let none =
+            || CommandError::new("no dev cluster is running").hint("start a dev cluster with `icefield dev FILE`");
         self.find(data)?.ok_or_else(none)
     }
 

@@ -53,7 +53,11 @@ pub fn print_to_stderr(text: &str) {
 
 /// Writes an error to stderr.
 pub(crate) fn report(error: &CommandError) {
-    if crate::daemon::logs_json() { tracing::error!("{}", safe_for_terminal(error.text().trim_end())); } else { print_to_stderr(&error.text()); }
+    if crate::daemon::logs_json() {
+        tracing::error!("{}", safe_for_terminal(error.text().trim_end()));
+    } else {
+        print_to_stderr(&error.text());
+    }
 }
 
 /// Prints the progress of library code: errors to stderr, everything else to stdout.

@@ -80,7 +80,8 @@ impl Selection {
         if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
             return Ok(());
         }
-        Err(CommandError::new("another spec was applied in the meantime; nothing was changed").hint("run the command again"))
+        Err(CommandError::new("another spec was applied in the meantime; nothing was changed")
+            .hint("run the command again"))
     }
 }
 

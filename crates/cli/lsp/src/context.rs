@@ -2,10 +2,10 @@
 
 use std::path::{Component, Path};
 
-use starlark::docs::{DocModule};
+use starlark::docs::DocModule;
 use starlark_lsp::server::{LspContext, LspEvalResult, LspUri, StringLiteralResult};
 
-use crate::document::{read_file, Documents};
+use crate::document::{Documents, read_file};
 use crate::{builtins, recovery};
 
 pub(crate) struct Context<'a> {

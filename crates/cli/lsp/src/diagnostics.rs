@@ -14,9 +14,9 @@ use lsp_server::{Connection, Notification};
 use lsp_types::notification::{Notification as _, PublishDiagnostics};
 use lsp_types::{DiagnosticSeverity, PublishDiagnosticsParams, Range};
 
-use crate::document::{read_file, Documents, position};
-use crate::{LspError};
-use crate::server::{send};
+use crate::LspError;
+use crate::document::{Documents, position, read_file};
+use crate::server::send;
 
 const ROOT_FILE: &str = "icefield.star";
 /// The debounce delay between an edit and its evaluation.
@@ -71,12 +71,12 @@ impl Checker {
             if evaluation.files.iter().any(|loaded| loaded == file) {
                 let diagnostics = evaluation.diagnostics.iter();
                 return Some(diagnostics.filter_map(|one| convert(one, file, text, file == ROOT_FILE)).collect());
-}
-// A broken root may not have reached its load() of this file, whose own loads are still relative to the project.
-if evaluation.spec.is_none() {
-let diagnostics = self.evaluate(directory, file, documents).diagnostics;
-return Some(diagnostics.iter().filter_map(|one| convert(one, file, text, true)).collect());
-}
+            }
+            // A broken root may not have reached its load() of this file, whose own loads are still relative to the project.
+            if evaluation.spec.is_none() {
+                let diagnostics = self.evaluate(directory, file, documents).diagnostics;
+                return Some(diagnostics.iter().filter_map(|one| convert(one, file, text, true)).collect());
+            }
         }
         let file = path.file_name()?.to_str()?;
         let evaluation = self.evaluate(path.parent()?, file, documents);
@@ -95,19 +95,21 @@ return Some(diagnostics.iter().filter_map(|one| convert(one, file, text, true)).
             limits: Limits::default(),
             team: None,
         };
-let evaluation = evaluate_isolated((self.worker)(), &request);
-let text = request.overlay.get(root).cloned().or_else(|| read_file(&directory.join(root))).unwrap_or_default();
-if evaluation.spec.is_some() || text.contains("cluster(") { return evaluation; }
-// Only the fleet's file must call cluster(), so this may be a team's stack or a library.
-let as_stack = evaluate_isolated((self.worker)(), &Request { team: assumed_team(directory), ..request });
-if as_stack.diagnostics.len() <= evaluation.diagnostics.len() { as_stack } else { evaluation }
-}
+        let evaluation = evaluate_isolated((self.worker)(), &request);
+        let text = request.overlay.get(root).cloned().or_else(|| read_file(&directory.join(root))).unwrap_or_default();
+        if evaluation.spec.is_some() || text.contains("cluster(") {
+            return evaluation;
+        }
+        // Only the fleet's file must call cluster(), so this may be a team's stack or a library.
+        let as_stack = evaluate_isolated((self.worker)(), &Request { team: assumed_team(directory), ..request });
+        if as_stack.diagnostics.len() <= evaluation.diagnostics.len() { as_stack } else { evaluation }
+    }
 }
 
 /// Returns the context of a stack in an empty cluster. Its name is guessed from the directory, which `git clone` names after it.
 fn assumed_team(directory: &Path) -> Option<TeamContext> {
-let namespace: Name = directory.file_name()?.to_str()?.parse().or_else(|_| "team".parse()).ok()?;
-Some(TeamContext { stack: namespace.as_str().parse().ok()?, applied: Spec::empty(namespace.clone()), namespace })
+    let namespace: Name = directory.file_name()?.to_str()?.parse().or_else(|_| "team".parse()).ok()?;
+    Some(TeamContext { stack: namespace.as_str().parse().ok()?, applied: Spec::empty(namespace.clone()), namespace })
 }
 
 fn relative<'a>(path: &'a Path, directory: &Path) -> Option<&'a str> {

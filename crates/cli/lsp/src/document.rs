@@ -29,8 +29,8 @@ pub(crate) fn file_path(uri: &Uri) -> Option<PathBuf> {
 
 /// Reads a file that is not open. Returns `None` for a FIFO or a huge file, which would stall the server.
 pub(crate) fn read_file(path: &std::path::Path) -> Option<String> {
-let metadata = path.metadata().ok()?;
-if metadata.is_file() && metadata.len() <= 16 << 20 { std::fs::read_to_string(path).ok() } else { None }
+    let metadata = path.metadata().ok()?;
+    if metadata.is_file() && metadata.len() <= 16 << 20 { std::fs::read_to_string(path).ok() } else { None }
 }
 
 /// Converts a line and a column in characters, both starting at 1.

@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
 
-use crate::tls::{TLS13_IS_SUPPORTED, TLS_VERSIONS, provider};
+use crate::tls::{TLS_VERSIONS, TLS13_IS_SUPPORTED, provider};
 use crate::{Bundle, CertificateAuthority, KeyPair, PkiError, SigningRequest};
 
 /// The domain of the names that TLS verifies. No resolver knows them.

@@ -190,16 +190,18 @@ impl ImageOptions {
             fs::create_dir_all(&scratch)?;
             let fetched =
                 cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
-            origin =
-                match fetched.transpose().map_err(|error| failed(&error).hint("omit --cache to build the image locally"))? {
-                    Some(true) => ImageOrigin::Fetched,
-                    Some(false) | None => {
-                        listener.note(&format!("building image {name} …"));
-                        let built = image.build(&scratch, &draft, self.build.build_timeout.duration());
-                        built.inspect_err(|_| delete(&work)).map_err(|error| failed(&error))?;
-                        ImageOrigin::Built
-                    }
-                };
+            origin = match fetched
+                .transpose()
+                .map_err(|error| failed(&error).hint("omit --cache to build the image locally"))?
+            {
+                Some(true) => ImageOrigin::Fetched,
+                Some(false) | None => {
+                    listener.note(&format!("building image {name} …"));
+                    let built = image.build(&scratch, &draft, self.build.build_timeout.duration());
+                    built.inspect_err(|_| delete(&work)).map_err(|error| failed(&error))?;
+                    ImageOrigin::Built
+                }
+            };
             fs::set_permissions(&draft, Permissions::from_mode(0o755))?;
             for file in fs::read_dir(&draft)? {
                 File::open(file?.path())?.sync_all()?;

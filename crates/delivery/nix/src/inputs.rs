@@ -220,7 +220,8 @@ enum Literal {
 fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
     let root = rnix::Root::parse(text).syntax();
     let tokens = tokens(&root);
-    let is_impure = |(kind, name): &&(SyntaxKind, String)| *kind == TOKEN_IDENT && IMPURE_BUILTINS.contains(&name.as_str());
+    let is_impure =
+        |(kind, name): &&(SyntaxKind, String)| *kind == TOKEN_IDENT && IMPURE_BUILTINS.contains(&name.as_str());
     let impure = match tokens.iter().find(is_impure) {
         Some((_, name)) => Some(name.clone()),
         None => fetchers::find_unpinned_fetcher(&root),

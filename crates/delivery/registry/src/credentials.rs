@@ -21,13 +21,13 @@ pub enum CredentialError {
     /// The auth file is malformed, or its credential helper cannot be run.
     #[error(transparent)]
     Retrieval(#[from] CredentialRetrievalError),
-/// The credential helper failed. Its output is omitted, because it may contain the secret.
-#[error("the credential helper {0} failed")]
-Helper(String),
-/// A credential helper did not respond.
-#[error("the credential helper timed out after {}s", HELPER_TIMEOUT.as_secs())]
-TimedOut,
-/// The credential is an OAuth refresh token, which oci-client cannot redeem.
+    /// The credential helper failed. Its output is omitted, because it may contain the secret.
+    #[error("the credential helper {0} failed")]
+    Helper(String),
+    /// A credential helper did not respond.
+    #[error("the credential helper timed out after {}s", HELPER_TIMEOUT.as_secs())]
+    TimedOut,
+    /// The credential is an OAuth refresh token, which oci-client cannot redeem.
     #[error("identity tokens are not supported: log in with a password or an access token")]
     IdentityToken,
 }
@@ -37,11 +37,11 @@ TimedOut,
 /// # Errors
 /// No file has usable credentials, and at least one failed. The caller can still pull a public image anonymously.
 pub fn find_credentials(registry: &str) -> Result<Option<RegistryLogin>, CredentialError> {
-// The library waits for a helper forever.
-let (sender, receiver) = mpsc::channel();
-let registry = registry.to_owned();
-thread::spawn(move || sender.send(search_auth_files(&registry)));
-receiver.recv_timeout(HELPER_TIMEOUT).unwrap_or(Err(CredentialError::TimedOut))
+    // The library waits for a helper forever.
+    let (sender, receiver) = mpsc::channel();
+    let registry = registry.to_owned();
+    thread::spawn(move || sender.send(search_auth_files(&registry)));
+    receiver.recv_timeout(HELPER_TIMEOUT).unwrap_or(Err(CredentialError::TimedOut))
 }
 
 fn search_auth_files(registry: &str) -> Result<Option<RegistryLogin>, CredentialError> {
@@ -84,8 +84,8 @@ fn find_in(auth_file: &[u8], registry: &str) -> Result<Option<RegistryLogin>, Cr
             Ok(DockerCredential::UsernamePassword(..)) | Err(CredentialRetrievalError::NoCredentialConfigured) => {}
             Err(CredentialRetrievalError::HelperFailure { stdout, .. }) if stdout.contains("credentials not found") => {
             }
-Err(CredentialRetrievalError::HelperFailure { helper, .. }) => return Err(CredentialError::Helper(helper)),
-Err(error) => return Err(error.into()),
+            Err(CredentialRetrievalError::HelperFailure { helper, .. }) => return Err(CredentialError::Helper(helper)),
+            Err(error) => return Err(error.into()),
         }
     }
     // Podman also writes keys such as `quay.io/team`, which the library does not match.

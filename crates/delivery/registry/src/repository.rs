@@ -73,8 +73,8 @@ impl Repository {
         };
         let mut command = Command::new(&self.worker);
         command.arg(WORKER_SUBCOMMAND).env("SSL_CERT_FILE", ca_bundle).env_remove("SSL_CERT_DIR");
-// Symbolizing a backtrace under the memory limit can deadlock.
-command.env_remove("RUST_BACKTRACE");
+        // Symbolizing a backtrace under the memory limit can deadlock.
+        command.env_remove("RUST_BACKTRACE");
 
         let login = if self.endpoint.is_confidential() { self.login.clone() } else { None };
         let request = Request { endpoint: self.endpoint.clone(), repository: self.name.clone(), login, operation };

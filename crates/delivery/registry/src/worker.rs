@@ -88,8 +88,10 @@ impl Request {
         };
         // The library's implicit authentication would swallow errors.
         let token = client.auth(&image, &auth, RegistryOperation::Pull).await?;
-// The library panics on a token that is not a valid header value.
-if token.is_some_and(|token| token.contains(char::is_control)) { return Err(RegistryError::protocol(&"the bearer token contains control characters")); }
+        // The library panics on a token that is not a valid header value.
+        if token.is_some_and(|token| token.contains(char::is_control)) {
+            return Err(RegistryError::protocol(&"the bearer token contains control characters"));
+        }
         match self.operation {
             Operation::Resolve { .. } => Ok(Response::Digest(client.fetch_manifest_digest(&image, &auth).await?)),
             Operation::Manifest { max_size, .. } => {

@@ -128,7 +128,9 @@ impl Checker<'_> {
         {
             let help =
                 format!("pass the seed as cloud-init user data: \"user_data\": each_machine(\"{pool}\").user_data");
-            self.errors.push(error("these machines get no seed (first-boot config), so they could never join".into()).help(help));
+            self.errors.push(
+                error("these machines get no seed (first-boot config), so they could never join".into()).help(help),
+            );
         }
     }
 

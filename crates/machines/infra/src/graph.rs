@@ -41,7 +41,9 @@ impl Graph {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
                 let error = InfraError::new(Subject::Resource(at), format!("{address} is already declared"));
-                errors.push(error.help("rename one of the resources, or omit the settings to reference the existing one"));
+                errors.push(
+                    error.help("rename one of the resources, or omit the settings to reference the existing one"),
+                );
             }
         }
         for (name, pool) in &infrastructure.pools {
@@ -75,7 +77,8 @@ impl Graph {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
         for (address, block) in &self.blocks {
-            let needed: BTreeSet<&Address> = block.references().filter_map(|(_, one)| self.dependency_of(&one)).collect();
+            let needed: BTreeSet<&Address> =
+                block.references().filter_map(|(_, one)| self.dependency_of(&one)).collect();
             needed.iter().for_each(|other| users.entry(other).or_default().push(address));
             waits_for.insert(address, needed);
         }

@@ -85,7 +85,9 @@ impl Reason {
             Self::GateListTooLong { .. } => {
                 "equal periods need the fewest entries; a node with shaper = \"launch-time\" needs none"
             }
-            Self::Blocked { .. } => "raise jitter in tsn() to at least the reported delay, or set shaper = \"gates\" on the link",
+            Self::Blocked { .. } => {
+                "raise jitter in tsn() to at least the reported delay, or set shaper = \"gates\" on the link"
+            }
             Self::TooManyFlows(_) => "adjust first_vlan or subnet in tsn()",
             Self::CycleTooLong(_) | Self::Incompatible { .. } | Self::TooLarge(_) => {
                 "periods that are equal, or small multiples of each other, fit together best"

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_spec::{Bytes, Cpu};
 
-use super::hierarchy::{PARENT_CGROUP_NAME, OwnCgroups};
+use super::hierarchy::{OwnCgroups, PARENT_CGROUP_NAME};
 use super::runtime::cgroup_paths_in_v1_hierarchies;
 use super::setting::{self, Setting};
 use super::tasks::task_limit;

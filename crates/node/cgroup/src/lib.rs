@@ -13,10 +13,10 @@ mod tasks;
 
 pub use group::Cgroups;
 pub use hierarchy::groups_of;
-pub use oom::{last_oom_victim, oom_kills, cgroups_without_group_oom};
+pub use oom::{cgroups_without_group_oom, last_oom_victim, oom_kills};
 pub use orphans::OrphanProcesses;
 pub use runtime::{
-    delegate_to_container, group_for_monitor, container_cgroups, has_cgroup_v1, path_for_runtime,
-    prepare_for_runtime, cgroups_with_descendants,
+    cgroups_with_descendants, container_cgroups, delegate_to_container, group_for_monitor, has_cgroup_v1,
+    path_for_runtime, prepare_for_runtime,
 };
 pub use tasks::max_tasks;

@@ -50,7 +50,8 @@ impl Segment {
         let mut options = File::options();
         options.read(true).write(true).create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
         let lock = options.open(lock)?;
-        lock.try_lock().map_err(|_| io::Error::other("the ClockBound shared memory segment is locked by another agent"))?;
+        lock.try_lock()
+            .map_err(|_| io::Error::other("the ClockBound shared memory segment is locked by another agent"))?;
         let file = options.open(path)?;
         file.set_len(SIZE.into())?;
         file.set_permissions(Permissions::from_mode(0o644))?;

@@ -120,7 +120,8 @@ impl<W: Write> Console<W> {
         if self.may_be_message() {
             self.held.clear();
             if self.messages.len() < MAX_MESSAGES {
-                self.messages.push(String::from_utf8_lossy(&self.line[Console::MESSAGE_PREFIX.len()..]).trim().to_owned());
+                self.messages
+                    .push(String::from_utf8_lossy(&self.line[Console::MESSAGE_PREFIX.len()..]).trim().to_owned());
             }
         } else if !self.line.trim_ascii().is_empty() {
             if self.is_serial

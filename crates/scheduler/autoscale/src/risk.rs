@@ -144,7 +144,11 @@ impl Risks {
         for (score, sign, member) in scored {
             let reaches =
                 |level, from: f32| score >= if level_of(member) >= Some(level) { from * HYSTERESIS } else { from };
-            let level = if high > 0 && reaches(RiskLevel::High, HIGH_RISK_THRESHOLD) { RiskLevel::High } else { RiskLevel::Raised };
+            let level = if high > 0 && reaches(RiskLevel::High, HIGH_RISK_THRESHOLD) {
+                RiskLevel::High
+            } else {
+                RiskLevel::Raised
+            };
             if reaches(RiskLevel::Raised, RAISED_RISK_THRESHOLD) && risks.len() < fleet.len().div_ceil(3) {
                 high -= usize::from(level == RiskLevel::High);
                 let same = known.get(member.name).filter(|risk| risk.level == level);

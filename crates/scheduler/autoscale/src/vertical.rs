@@ -29,7 +29,11 @@ impl DecayingHistogram {
             left < 0.0
         };
         let bucket = self.weights.iter().position(is_reached)?;
-        Some(BUCKET_GROWTH_AND_FIRST_BOUND.1 * BUCKET_GROWTH_AND_FIRST_BOUND.0.powi(bucket as i32) * TARGET_QUANTILE_AND_MARGIN.1)
+        Some(
+            BUCKET_GROWTH_AND_FIRST_BOUND.1
+                * BUCKET_GROWTH_AND_FIRST_BOUND.0.powi(bucket as i32)
+                * TARGET_QUANTILE_AND_MARGIN.1,
+        )
     }
 }
 

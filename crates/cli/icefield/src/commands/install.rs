@@ -337,9 +337,8 @@ impl InstallArgs {
         };
         match !urls.is_empty() && urls.iter().all(is_word) {
             true => Ok(urls),
-            false => {
-                Err(CommandError::new("no server specified").hint("pass a server URL, such as --server https://10.0.0.1:7700"))
-            }
+            false => Err(CommandError::new("no server specified")
+                .hint("pass a server URL, such as --server https://10.0.0.1:7700")),
         }
     }
 

@@ -88,7 +88,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             }
             systems = runtime.block_on(system_changes(&client, &request.spec, &arguments.build))?;
             if report.changes.is_empty() && !arguments.json.json {
-                let scope = RolloutScope { part: request.stack_name(), only: &[], allow_unplaced: arguments.allow_unplaced };
+                let scope =
+                    RolloutScope { part: request.stack_name(), only: &[], allow_unplaced: arguments.allow_unplaced };
                 failure = runtime.block_on(existing_failure(&client, scope))?;
             }
             if let Some(path) = &arguments.out {

@@ -46,9 +46,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, C
             StackCommand::List { .. } => output::print(&render::stacks(&spec.declared_by))?,
             StackCommand::Remove { name, yes } => {
                 if !spec.declared_by.values().any(|owner| owner == name) {
-                    return Err(
-                        CommandError::new(format!("stack {name} not found")).hint("list stacks with `icefield stack list`")
-                    );
+                    return Err(CommandError::new(format!("stack {name} not found"))
+                        .hint("list stacks with `icefield stack list`"));
                 }
                 let stack = Some(Stack::new(name.clone()));
                 let mut request = ApplyRequest { stack, ..ApplyRequest::unconditional(Spec::empty(spec.cluster)) };

@@ -21,7 +21,9 @@ const DEFAULT_FILTER: &str = "info,openraft=error";
 static JSON: AtomicBool = AtomicBool::new(false);
 
 /// Returns true in a daemon that logs JSON, whose stderr must contain nothing else.
-pub(crate) fn logs_json() -> bool { JSON.load(Ordering::Relaxed) }
+pub(crate) fn logs_json() -> bool {
+    JSON.load(Ordering::Relaxed)
+}
 
 enum LogFormat {
     Text { color: bool },
@@ -35,7 +37,7 @@ pub fn log_to_stderr() {
     let name = variable("ICEFIELD_LOG_FORMAT").unwrap_or_else(|| "text".into());
     let format = if name == "json" { LogFormat::Json } else { LogFormat::Text { color: io::stderr().is_terminal() } };
     subscriber(filter, format, io::stderr).init();
-JSON.store(name == "json", Ordering::Relaxed);
+    JSON.store(name == "json", Ordering::Relaxed);
     // A typo here is no reason to keep a node from starting.
     if name != "json" && name != "text" {
         tracing::warn!("ignoring ICEFIELD_LOG_FORMAT={}: expected text or json", name.display());

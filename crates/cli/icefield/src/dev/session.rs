@@ -10,8 +10,8 @@ use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_dev_cluster::{
-    DevCluster, DevGit, DevSecrets, Layout, MAX_AGENTS, Registry, Running, UNSET_SECRET_PREFIX, WatchedFiles, apply, nodes_to_start,
-    remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
+    DevCluster, DevGit, DevSecrets, Layout, MAX_AGENTS, Registry, Running, UNSET_SECRET_PREFIX, WatchedFiles, apply,
+    nodes_to_start, remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
 };
 use icefield_nix::{Event, Target};
 use icefield_spec::Name;
@@ -374,7 +374,9 @@ impl Drop for StopOnDrop {
 fn note_random_secrets(live: &mut LiveText, made: &[String]) -> Result<(), CommandError> {
     let names = made.join(", ");
     let what = if made.len() == 1 { "a random value" } else { "random values" };
-    live.note(&format!("{UNSET_SECRET_PREFIX}{names}: generated {what}; override with `icefield secret set NAME` or --secret"))
+    live.note(&format!(
+        "{UNSET_SECRET_PREFIX}{names}: generated {what}; override with `icefield secret set NAME` or --secret"
+    ))
 }
 
 /// Sends each new status until the receiver is gone.

@@ -84,7 +84,8 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
         );
     }
     let senders = schedule.flows.iter().filter_map(|flow| spec.fleet_node(flow.declared.source.as_str()));
-    let adrift: BTreeSet<Name> = senders.filter(|node| spec.time_source_of(node).is_none()).map(|node| node.name).collect();
+    let adrift: BTreeSet<Name> =
+        senders.filter(|node| spec.time_source_of(node).is_none()).map(|node| node.name).collect();
     if let Some(first) = adrift.first() {
         let others = if adrift.len() > 1 {
             format!(" and {}", count(adrift.len() as u64 - 1, "more node"))

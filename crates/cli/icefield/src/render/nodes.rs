@@ -91,7 +91,8 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
             note(node, all, unenforced_limits_warning.is_some()),
         ]);
     }
-    let limits = unenforced_limits_warning.map(|limits| format!("{} {limits}; see docs/install.md\n", style("!").yellow()));
+    let limits =
+        unenforced_limits_warning.map(|limits| format!("{} {limits}; see docs/install.md\n", style("!").yellow()));
     table.render() + &limits.unwrap_or_default()
 }
 

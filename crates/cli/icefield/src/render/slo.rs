@@ -36,7 +36,9 @@ fn service_row(slos: &ServiceSlos) -> [String; 7] {
             .zip(slos.deadline)
             .map(|(met, deadline)| in_time(met, slos.indeterminate, deadline))
             .unwrap_or_default(),
-        start.map(|(mean, most)| format!("mean {}, max {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
+        start
+            .map(|(mean, most)| format!("mean {}, max {}", seconds(mean), seconds(most.max(mean))))
+            .unwrap_or_default(),
         slos.jitter_seconds.map(|jitter| format!("mean {}", seconds(jitter))).unwrap_or_default(),
     ]
 }

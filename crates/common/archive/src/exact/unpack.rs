@@ -256,6 +256,8 @@ fn set_time(path: &Path, modified_at: Timespec) -> io::Result<()> {
 }
 
 fn write_attributes(path: &Path, records: &Records) -> io::Result<()> {
-    let own = records.iter().filter_map(|(key, value)| Some((key.strip_prefix(attributes::PAX_XATTR_PREFIX.as_bytes())?, value)));
+    let own = records
+        .iter()
+        .filter_map(|(key, value)| Some((key.strip_prefix(attributes::PAX_XATTR_PREFIX.as_bytes())?, value)));
     own.into_iter().try_for_each(|(name, value)| attributes::write(path, name, value))
 }

@@ -48,7 +48,9 @@ impl Client {
         let opened = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
         let (response, server) = opened.map_err(|attempt| attempt.error)?;
         let foreign = |reason: String| ClientError::InvalidResponse { server, reason };
-        let Some(writer) = call.request.take_stream() else { return Err(foreign("the session's request stream was never opened".into())) };
+        let Some(writer) = call.request.take_stream() else {
+            return Err(foreign("the session's request stream was never opened".into()));
+        };
         let reader = StreamReader::new(response.bytes_stream().map_err(std::io::Error::other));
         Session::over(TokioIo::new(tokio::io::join(reader, writer))).await.map_err(|error| foreign(error.to_string()))
     }

@@ -92,8 +92,10 @@ impl Client {
         (after, known): (GenerationNumber, String),
         wait: Duration,
     ) -> Result<Option<TracedGeneration>, ClientError> {
-        let call =
-            self.prepare(GetNodeConfig, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS_HEADER, known);
+        let call = self
+            .prepare(GetNodeConfig, [node], &())?
+            .wait(Some(after), wait)
+            .header(Generation::KNOWN_UNITS_HEADER, known);
         let read = |response: Response| async {
             let header = response.headers().get(TraceParent::REPLICAS_HEADER).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{TLS13_IS_SUPPORTED, TLS_VERSIONS, alpn, certificate_error, provider};
+use super::{TLS_VERSIONS, TLS13_IS_SUPPORTED, alpn, certificate_error, provider};
 use crate::{Bundle, Credential, Identity, SharedPolicy};
 
 /// The peer that a client wants to reach.
@@ -48,7 +48,9 @@ pub(super) fn config(verifier: Arc<dyn ServerCertVerifier>, credential: Option<&
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match credential {
-        Some(credential) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified_key()))),
+        Some(credential) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified_key())))
+        }
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = alpn();

@@ -4,7 +4,7 @@ use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 
-use super::{TLS13_IS_SUPPORTED, TLS_VERSIONS, alpn, provider};
+use super::{TLS_VERSIONS, TLS13_IS_SUPPORTED, alpn, provider};
 use crate::{Bundle, Credential};
 
 /// Returns the configuration for listening as `credential`, that of a server or a node.

@@ -57,7 +57,9 @@ impl Observations {
                 DiffItem::Add(..) | DiffItem::Remove(..) => None,
             }));
             let at_risk = before.risks.keys().chain(after.risks.keys());
-            nodes.extend(at_risk.filter(|node| before.avoided_risk_level(node) != after.avoided_risk_level(node)).cloned());
+            nodes.extend(
+                at_risk.filter(|node| before.avoided_risk_level(node) != after.avoided_risk_level(node)).cloned(),
+            );
         }
         for node in nodes {
             services.extend(after.placed.on_node(node.as_str()).map(|(replica, _)| replica.service.clone()));

@@ -19,8 +19,8 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<
     let changes = seen.with_observation(state.nodes.iter()).filter_map(|(node, record, observed)| {
         // A new leader keeps the recorded grade until the node's first heartbeat.
         let reported = observed?.clock.as_deref().and_then(|clock| clock.grade());
-        let grade =
-            (any_has_time && state.has_time_source(node)).then(|| reported.map_or(ClockGrade::Unbounded, ClockGrade::Within));
+        let grade = (any_has_time && state.has_time_source(node))
+            .then(|| reported.map_or(ClockGrade::Unbounded, ClockGrade::Within));
         let must_wait = grade.is_some() && grade < record.clock && !seen.may_improve_clock(node, now);
         (grade != record.clock && !must_wait).then(|| (node.clone(), grade))
     });

@@ -30,7 +30,11 @@ pub(super) fn revert_evacuation(
         let current =
             state.placed.get(replica).filter(|current| current.revision == place.revision && current.node != *node)?;
         let kind = ChangeKind::Move { from: current.node.clone(), to: place.clone() };
-        Some(Change { replica: replica.clone(), kind, reason: format!("{node} is reachable again and still runs the replica") })
+        Some(Change {
+            replica: replica.clone(),
+            kind,
+            reason: format!("{node} is reachable again and still runs the replica"),
+        })
     };
     let changes: Vec<Change> = evacuation.replicas.iter().filter_map(back).collect();
     // If the placement rules no longer allow moving back, the replacements stay.

@@ -27,8 +27,11 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
         host.ports = ports;
     }
     host.labels = state.labels(node);
-    host.labels.extend(state.avoided_risk_level(&node.name).map(|level| (super::risks::RISK_LABEL.to_owned(), level.to_string())));
-    let is_expected = joining == UnjoinedNodes::Expected && record.clock.is_none() && spec.time_source_of(node).is_some();
+    host.labels.extend(
+        state.avoided_risk_level(&node.name).map(|level| (super::risks::RISK_LABEL.to_owned(), level.to_string())),
+    );
+    let is_expected =
+        joining == UnjoinedNodes::Expected && record.clock.is_none() && spec.time_source_of(node).is_some();
     let clock = if is_expected { Some(Nanos::default()) } else { state.clock_error(&node.name) };
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());

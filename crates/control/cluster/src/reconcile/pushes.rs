@@ -16,8 +16,10 @@ const LEASE_MARGIN: Millis = Millis::new(2_000);
 pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
     let (name, pending_update) = state.repositories.iter().find_map(|(name, repository)| {
         let pending_update = repository.pending_update.as_ref()?;
-        let continues_run =
-            repository.queue.iter().any(|ticket| ticket.id == pending_update.ticket && ticket.until + LEASE_MARGIN > now);
+        let continues_run = repository
+            .queue
+            .iter()
+            .any(|ticket| ticket.id == pending_update.ticket && ticket.until + LEASE_MARGIN > now);
         (!continues_run).then_some((name, pending_update))
     })?;
     if undone.insert(pending_update.ticket)

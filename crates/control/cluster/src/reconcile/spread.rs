@@ -37,8 +37,10 @@ pub(super) fn due(
     if wanted.is_empty() {
         return None;
     }
-    let changes =
-        permitted_changes(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
+    let changes = permitted_changes(
+        state,
+        SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner),
+    );
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 

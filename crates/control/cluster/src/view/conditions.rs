@@ -155,7 +155,9 @@ fn lost(node: &NodeStatus) -> Option<Condition> {
     let name = &node.name;
     let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
     Some(match node.returns {
-        Some(_) => new(format!("node {name} is back, but is flapping")).hint("the node becomes schedulable after a backoff"),
+        Some(_) => {
+            new(format!("node {name} is back, but is flapping")).hint("the node becomes schedulable after a backoff")
+        }
         None => new(format!("node {name} is lost"))
             .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
     })

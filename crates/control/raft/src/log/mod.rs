@@ -93,7 +93,9 @@ impl LogFiles {
     /// remaining ones.
     fn remove_obsolete(&self) -> io::Result<()> {
         let last_obsolete_file = self.contents().last_obsolete_file();
-        while let Some(oldest) = self.contents().files.first_entry().filter(|file| Some(*file.key()) <= last_obsolete_file) {
+        while let Some(oldest) =
+            self.contents().files.first_entry().filter(|file| Some(*file.key()) <= last_obsolete_file)
+        {
             self.disk.remove(&name(*oldest.key()))?;
             oldest.remove();
         }

@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::error::ApiError;
-use super::limits::{AUTHENTICATION_TIMEOUT, MAX_CONNECTIONS, HEAD_BYTES, HEAD_TIMEOUT, MAX_HEADERS, WRITE_TIMEOUT};
+use super::limits::{AUTHENTICATION_TIMEOUT, HEAD_BYTES, HEAD_TIMEOUT, MAX_CONNECTIONS, MAX_HEADERS, WRITE_TIMEOUT};
 use crate::Extras;
 
 /// The maximum number of addresses of servers that are remembered.

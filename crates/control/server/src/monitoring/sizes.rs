@@ -212,7 +212,10 @@ fn evaluate(
             Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
         let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
         let was_oom_killed = was_oom_killed(state, &name, day, now);
-        Some((name, MeasuredUsage { used, proposed, load: Load::from_cpu_samples(&last[at]), measured, was_oom_killed }))
+        Some((
+            name,
+            MeasuredUsage { used, proposed, load: Load::from_cpu_samples(&last[at]), measured, was_oom_killed },
+        ))
     };
     rest.into_iter().enumerate().filter_map(measured).collect()
 }

@@ -86,7 +86,10 @@ async fn discover(http: &ExternalClients, issuer: &str) -> Result<Metadata, Oidc
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let mut metadata: Metadata = fetch(http, &url).await?;
     if metadata.issuer.as_str() != issuer {
-        return Err(OidcError::Provider(format!("the discovery document's issuer is {:?}, not {issuer:?}", metadata.issuer.as_str())));
+        return Err(OidcError::Provider(format!(
+            "the discovery document's issuer is {:?}, not {issuer:?}",
+            metadata.issuer.as_str()
+        )));
     }
     let endpoints = [
         Some(&*metadata.jwks_uri),

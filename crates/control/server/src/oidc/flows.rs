@@ -126,7 +126,8 @@ impl<'a> UserLogin<'a> {
 
     async fn claims(&self, tokens: &CoreTokenResponse, nonce: Option<&Nonce>) -> Result<Value, OidcError> {
         let issuer = TrustedIssuer::from(self.provider);
-        let id_token = tokens.id_token().ok_or_else(|| OidcError::Provider("the token endpoint returned no ID token".into()))?;
+        let id_token =
+            tokens.id_token().ok_or_else(|| OidcError::Provider("the token endpoint returned no ID token".into()))?;
         let mut claims = verify(self.app, issuer, &id_token.to_string(), nonce).await?;
         // By the standard, the claims of scopes come from the UserInfo endpoint. Many providers put them into the ID token instead.
         if issuer.tested_claims(&claims).values().any(Option::is_none) {

@@ -229,7 +229,10 @@ impl Directory {
         };
         let info: NarInfo = text.parse().map_err(|error| corrupt(format!("{error}")))?;
         if info.path.hash() != hash || info.store_dir != self.info.store_dir {
-            return Err(corrupt(format!("the narinfo describes a different path, {}", info.store_dir.join(&info.path))));
+            return Err(corrupt(format!(
+                "the narinfo describes a different path, {}",
+                info.store_dir.join(&info.path)
+            )));
         }
         let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
         let mut narinfo_cache = self.narinfo_cache.lock();

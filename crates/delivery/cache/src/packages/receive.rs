@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
 
-use super::{MAX_PACKAGE_SIZE, Packages, DISK_RESERVE_BYTES, info};
+use super::{DISK_RESERVE_BYTES, MAX_PACKAGE_SIZE, Packages, info};
 use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;

@@ -27,7 +27,11 @@ impl ClientLimitTable {
     /// Gives each client one of `parts` equal parts of `limits`, but at least one permit of each kind.
     pub(super) fn new(limits: &Limits, parts: usize) -> Self {
         let part = |places: usize| (places / parts).clamp(1, Semaphore::MAX_PERMITS);
-        Self { nar_transfers: part(limits.nar_transfers), reader_threads: part(limits.reader_threads), by_client: Mutex::default() }
+        Self {
+            nar_transfers: part(limits.nar_transfers),
+            reader_threads: part(limits.reader_threads),
+            by_client: Mutex::default(),
+        }
     }
 
     /// Returns the limits that this client's connections share.
@@ -38,7 +42,10 @@ impl ClientLimitTable {
         }
         by_client.retain(|_, client| client.strong_count() > 0);
         let semaphore = |places| Arc::new(Semaphore::new(places));
-        let client = Arc::new(ClientLimits { nar_transfers: semaphore(self.nar_transfers), reader_threads: semaphore(self.reader_threads) });
+        let client = Arc::new(ClientLimits {
+            nar_transfers: semaphore(self.nar_transfers),
+            reader_threads: semaphore(self.reader_threads),
+        });
         by_client.insert(name.to_owned(), Arc::downgrade(&client));
         client
     }

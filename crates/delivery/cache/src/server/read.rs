@@ -62,7 +62,8 @@ impl Service {
             }
             Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
-                let permits = [&client.nar_transfers, &self.nar_transfers].map(|places| Arc::clone(places).try_acquire_owned());
+                let permits =
+                    [&client.nar_transfers, &self.nar_transfers].map(|places| Arc::clone(places).try_acquire_owned());
                 let [Ok(own), Ok(permit)] = permits else { return Err(Rejection::busy()) };
                 let ahead = self.nar_transfers.available_permits() > self.read_ahead_threshold;
                 let response = self.nar(name, hash, headers, ahead, client).await?;
@@ -72,7 +73,8 @@ impl Service {
                 }))
             }
             Target::Extra(name) => {
-                let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(name))?;
+                let found =
+                    self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(name))?;
                 let found = found.ok_or_else(|| Rejection::not_found("file not found"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
                 Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))

@@ -71,7 +71,12 @@ pub(super) fn flows(cluster: &Name, setup: &NodeSetup) -> Vec<File> {
     let watchers = setup.watchers.iter().map(|(device, script)| {
         let head =
             format!("Description=Restart of the gates of {device} with its link\nAfter={FLOWS}\nPartOf={FLOWS}\n");
-        unit(cluster, &format!("gates-{device}"), &head, &format!("ExecStart=/bin/sh -c '{script}'\n{RESTART_SETTINGS}"))
+        unit(
+            cluster,
+            &format!("gates-{device}"),
+            &head,
+            &format!("ExecStart=/bin/sh -c '{script}'\n{RESTART_SETTINGS}"),
+        )
     });
     let head = "Description=Gates and VLANs of time-sensitive flows\nAfter=network.target\n";
     watchers.chain([unit(cluster, "flows", head, &service)]).collect()

@@ -117,7 +117,9 @@ impl Pipeline<'_> {
                 Err(CommandError::new(format!("this push {danger}; use `git push -o confirm` to proceed")))
             }
             (danger, true) => {
-                let more = danger.map_or_else(String::new, |danger| format!("; this push {danger}, so it needs `git push -o confirm`"));
+                let more = danger.map_or_else(String::new, |danger| {
+                    format!("; this push {danger}, so it needs `git push -o confirm`")
+                });
                 (self.notify)(&format!("✓ dry run: nothing was changed{more}"));
                 Ok(())
             }

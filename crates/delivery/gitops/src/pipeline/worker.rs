@@ -187,11 +187,13 @@ fn needs_network(run: &Run) -> bool {
 fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let config = build.nix.clone();
     let systems = spec.bases.values().filter_map(|base| base.system.clone());
-    let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical_path(path.as_str())).exists()).collect();
+    let built: Vec<StorePath> =
+        systems.filter(|path| Path::new(&config.physical_path(path.as_str())).exists()).collect();
     if built.is_empty() {
         return Ok(());
     }
-    let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
+    let exported =
+        Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
     exported.map_err(|error| CommandError::caused_by("cannot export the NixOS systems", &error))
 }
 
@@ -203,7 +205,8 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
         return Ok(());
     }
     let built: Vec<StorePath> = paths.iter().map(|path| StorePath::clone(path)).collect();
-    let exported = Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
+    let exported =
+        Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
     let renamed = exported.map_err(|error| CommandError::caused_by("cannot export the build outputs", &error))?;
     paths.iter_mut().for_each(|path| **path = renamed.get(path).unwrap_or(path).clone());
     Ok(())

@@ -21,8 +21,8 @@ pub(super) struct Pending {
     pub(super) starts: BTreeMap<Name, Start>,
     /// Only this drain is ours; machines that users drain are never stopped.
     pub(super) drain: Option<Drain>,
-/// The machines to stop, with the time of the next attempt. Their names are not reused meanwhile.
-pub(super) stops: BTreeMap<Name, Timestamp>,
+    /// The machines to stop, with the time of the next attempt. Their names are not reused meanwhile.
+    pub(super) stops: BTreeMap<Name, Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -40,7 +40,10 @@ pub(super) struct Drain {
 
 /// One of the user's two commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Hook { Start, Stop }
+pub(super) enum Hook {
+    Start,
+    Stop,
+}
 
 /// A node of the pool, which may have no machine.
 #[derive(Debug)]
@@ -62,8 +65,8 @@ pub(super) struct Observation {
     pub(super) desired_size: usize,
     /// True if nothing runs on the node of the pending drain any more.
     pub(super) drained: bool,
-/// The hook commands that are running.
-pub(super) hooks: BTreeSet<(Hook, Name)>,
+    /// The hook commands that are running.
+    pub(super) hooks: BTreeSet<(Hook, Name)>,
 }
 
 impl Observation {
@@ -89,10 +92,10 @@ pub(super) enum ScaleAction {
     /// Drain the first of these whose replicas can move without downtime.
     DrainOneOf(Vec<Name>),
     CancelDrain(Name),
-/// Remove a drained or timed-out machine from the cluster, so that nothing can be scheduled on it while it stops.
-Remove(Name),
-Stop(Name),
-CancelStop(Name),
+    /// Remove a drained or timed-out machine from the cluster, so that nothing can be scheduled on it while it stops.
+    Remove(Name),
+    Stop(Name),
+    CancelStop(Name),
 }
 
 /// Returns the next action, if any. Machines that have joined must no longer be in `pending`.
@@ -101,25 +104,37 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
         return Some(ScaleAction::Remove(name.clone()));
     }
 
-    let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched || pool.hooks.contains(&(Hook::Start, name.clone())));
+    let launched = |name: &Name| {
+        pending
+            .starts
+            .get(name)
+            .is_some_and(|start| start.launched || pool.hooks.contains(&(Hook::Start, name.clone())))
+    };
     let missing =
         pool.desired_size.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
     if let Some(drain) = &pending.drain {
         return continue_drain(pool, drain, missing > 0);
     }
 
-for (name, retry_at) in &pending.stops {
-if pool.hooks.contains(&(Hook::Stop, name.clone())) { continue; }
-// A user has joined a machine under this name, or kept the old one from being removed.
-if pool.node(name).is_some_and(|node| node.joined) { return Some(ScaleAction::CancelStop(name.clone())); }
-if pool.now >= *retry_at { return Some(ScaleAction::Stop(name.clone())); }
-}
+    for (name, retry_at) in &pending.stops {
+        if pool.hooks.contains(&(Hook::Stop, name.clone())) {
+            continue;
+        }
+        // A user has joined a machine under this name, or kept the old one from being removed.
+        if pool.node(name).is_some_and(|node| node.joined) {
+            return Some(ScaleAction::CancelStop(name.clone()));
+        }
+        if pool.now >= *retry_at {
+            return Some(ScaleAction::Stop(name.clone()));
+        }
+    }
 
-if missing > 0 && pool.now >= cooldowns.scale_up {
+    if missing > 0 && pool.now >= cooldowns.scale_up {
         let mut free: Vec<Name> = pool
             .nodes
             .iter()
-            .filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name)).filter(|(name, _)| !pending.stops.contains_key(name))
+            .filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name))
+            .filter(|(name, _)| !pending.stops.contains_key(name))
             .map(|(name, _)| name.clone())
             .collect();
         // An interrupted start may have created its machine, so it is repeated before another one is paid for.
@@ -141,9 +156,16 @@ if missing > 0 && pool.now >= cooldowns.scale_up {
 }
 
 fn continue_drain(pool: &Observation, drain: &Drain, needed: bool) -> Option<ScaleAction> {
-// The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
-let removable = !needed && pool.node(&drain.node).is_some_and(|node| node.state == NodeState::Draining && !node.has_volumes);
-if removable && pool.drained { Some(ScaleAction::Remove(drain.node.clone())) } else if !removable || pool.now > drain.since + TIMEOUT { Some(ScaleAction::CancelDrain(drain.node.clone())) } else { None }
+    // The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
+    let removable =
+        !needed && pool.node(&drain.node).is_some_and(|node| node.state == NodeState::Draining && !node.has_volumes);
+    if removable && pool.drained {
+        Some(ScaleAction::Remove(drain.node.clone()))
+    } else if !removable || pool.now > drain.since + TIMEOUT {
+        Some(ScaleAction::CancelDrain(drain.node.clone()))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -165,7 +187,13 @@ mod tests {
         let node = |(number, &state)| {
             (web(number), PoolNode { state, joined: state != Joining, replicas: 0, at_risk: false, has_volumes: false })
         };
-        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), desired_size, drained: false, hooks: BTreeSet::new() }
+        Observation {
+            now: NOW,
+            nodes: (1..).zip(states).map(node).collect(),
+            desired_size,
+            drained: false,
+            hooks: BTreeSet::new(),
+        }
     }
 
     fn while_draining(pool: &Observation) -> Option<ScaleAction> {
@@ -183,7 +211,8 @@ mod tests {
     #[test]
     fn a_start_is_repeated_if_interrupted_and_abandoned_after_the_timeout() {
         let mut pool = pool(&[Joining, Joining], 1);
-        let pending = |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), ..Pending::default() };
+        let pending =
+            |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), ..Pending::default() };
         assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), None);
         assert_eq!(decide(&pool, &pending(false), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(2)])));
         pool.now = LATER;
@@ -212,22 +241,24 @@ mod tests {
         assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
     }
 
-#[test]
-fn a_drain_is_cancelled_if_the_node_was_uncordoned_or_has_data() {
-assert_eq!(while_draining(&pool(&[Ready, Ready], 1)), Some(CancelDrain(web(2))));
-let mut pool = Observation { drained: true, ..pool(&[Ready, Draining], 1) };
-pool.nodes[1].1.has_volumes = true;
-assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
-}
+    #[test]
+    fn a_drain_is_cancelled_if_the_node_was_uncordoned_or_has_data() {
+        assert_eq!(while_draining(&pool(&[Ready, Ready], 1)), Some(CancelDrain(web(2))));
+        let mut pool = Observation { drained: true, ..pool(&[Ready, Draining], 1) };
+        pool.nodes[1].1.has_volumes = true;
+        assert_eq!(while_draining(&pool), Some(CancelDrain(web(2))));
+    }
 
-#[test]
-fn a_pending_stop_reserves_its_name_without_blocking_scale_up() {
-let next = |pool: &Observation, retry_at| decide(pool, &Pending { stops: [(web(1), retry_at)].into(), ..Pending::default() }, NO_COOLDOWN);
-assert_eq!(next(&pool(&[Ready], 1), NOW), Some(CancelStop(web(1))));
-let mut pool = pool(&[Joining, Joining], 2);
-assert_eq!(next(&pool, NOW), Some(Stop(web(1))));
-assert_eq!(next(&pool, LATER), Some(ScaleAction::Start(vec![web(2)])));
-pool.hooks.insert((Hook::Stop, web(1)));
-assert_eq!(next(&pool, NOW), Some(ScaleAction::Start(vec![web(2)])));
-}
+    #[test]
+    fn a_pending_stop_reserves_its_name_without_blocking_scale_up() {
+        let next = |pool: &Observation, retry_at| {
+            decide(pool, &Pending { stops: [(web(1), retry_at)].into(), ..Pending::default() }, NO_COOLDOWN)
+        };
+        assert_eq!(next(&pool(&[Ready], 1), NOW), Some(CancelStop(web(1))));
+        let mut pool = pool(&[Joining, Joining], 2);
+        assert_eq!(next(&pool, NOW), Some(Stop(web(1))));
+        assert_eq!(next(&pool, LATER), Some(ScaleAction::Start(vec![web(2)])));
+        pool.hooks.insert((Hook::Stop, web(1)));
+        assert_eq!(next(&pool, NOW), Some(ScaleAction::Start(vec![web(2)])));
+    }
 }

@@ -65,7 +65,8 @@ pub struct Autoscaler<'a> {
     reporter: &'a dyn Reporter,
     state_file: PathBuf,
     _lock: File,
-    pending: Pending, hooks: Hooks,
+    pending: Pending,
+    hooks: Hooks,
     cooldowns: Cooldowns,
     opened: Timestamp,
     /// The longest time that a machine took to join.
@@ -113,7 +114,8 @@ impl<'a> Autoscaler<'a> {
             config,
             reporter,
             state_file,
-            _lock: lock, hooks: Hooks::default(),
+            _lock: lock,
+            hooks: Hooks::default(),
             pending,
             cooldowns,
             opened,
@@ -155,7 +157,7 @@ impl<'a> Autoscaler<'a> {
 
     async fn cycle(&mut self) -> Result<(), CommandError> {
         self.finish_hooks().await?;
-let pool = self.observe().await?;
+        let pool = self.observe().await?;
         if pool.desired_size >= pool.usable() + self.pending.starts.len() {
             self.delay_scale_down();
         }
@@ -175,45 +177,51 @@ let pool = self.observe().await?;
                 self.event(format!("cancelled the drain of {node}")).await;
             }
             Some(ScaleAction::Remove(node)) => {
-self.record(|pending| pending.stops.insert(node.clone(), pool.now))?;
-if pool.node(&node).is_some_and(|node| node.joined) { self.client.node(&node, NodeAction::Remove).await?; }
-if self.pending.starts.contains_key(&node) {
-self.record(|pending| pending.starts.remove(&node))?;
-self.event(format!("machine {node} did not join within {TIMEOUT}")).await;
-} else { self.record(|pending| pending.drain = None)?; }
-}
-Some(ScaleAction::Stop(node)) => {
-let lock = self.state_file.with_file_name(format!("stop-{node}.lock"));
-self.hooks.stop(&self.config.stop, node, lock);
-}
-Some(ScaleAction::CancelStop(node)) => self.record(|pending| pending.stops.remove(&node))?,
-}
-Ok(())
-}
+                self.record(|pending| pending.stops.insert(node.clone(), pool.now))?;
+                if pool.node(&node).is_some_and(|node| node.joined) {
+                    self.client.node(&node, NodeAction::Remove).await?;
+                }
+                if self.pending.starts.contains_key(&node) {
+                    self.record(|pending| pending.starts.remove(&node))?;
+                    self.event(format!("machine {node} did not join within {TIMEOUT}")).await;
+                } else {
+                    self.record(|pending| pending.drain = None)?;
+                }
+            }
+            Some(ScaleAction::Stop(node)) => {
+                let lock = self.state_file.with_file_name(format!("stop-{node}.lock"));
+                self.hooks.stop(&self.config.stop, node, lock);
+            }
+            Some(ScaleAction::CancelStop(node)) => self.record(|pending| pending.stops.remove(&node))?,
+        }
+        Ok(())
+    }
 
-async fn finish_hooks(&mut self) -> Result<(), CommandError> {
-while let Some((hook, node, result)) = self.hooks.next_finished() {
-match (hook, result) {
-(Hook::Start, Ok(())) => self.record(|pending| { pending.starts.entry(node).and_modify(|start| start.launched = true); })?,
-// The start stays pending: the command may have created a machine, which is stopped if it never joins.
-(Hook::Start, Err(error)) => {
-self.cooldowns.scale_up = now() + START_BACKOFF;
-self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
-}
-(Hook::Stop, Ok(())) => {
-self.record(|pending| pending.stops.remove(&node))?;
-self.event(format!("stopped machine {node}")).await;
-}
-(Hook::Stop, Err(error)) => {
-self.record(|pending| pending.stops.insert(node.clone(), now() + STOP_BACKOFF))?;
-self.event(format!("cannot stop {node}: {error}; retrying in {STOP_BACKOFF}")).await;
-}
-}
-}
-Ok(())
-}
+    async fn finish_hooks(&mut self) -> Result<(), CommandError> {
+        while let Some((hook, node, result)) = self.hooks.next_finished() {
+            match (hook, result) {
+                (Hook::Start, Ok(())) => self.record(|pending| {
+                    pending.starts.entry(node).and_modify(|start| start.launched = true);
+                })?,
+                // The start stays pending: the command may have created a machine, which is stopped if it never joins.
+                (Hook::Start, Err(error)) => {
+                    self.cooldowns.scale_up = now() + START_BACKOFF;
+                    self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
+                }
+                (Hook::Stop, Ok(())) => {
+                    self.record(|pending| pending.stops.remove(&node))?;
+                    self.event(format!("stopped machine {node}")).await;
+                }
+                (Hook::Stop, Err(error)) => {
+                    self.record(|pending| pending.stops.insert(node.clone(), now() + STOP_BACKOFF))?;
+                    self.event(format!("cannot stop {node}: {error}; retrying in {STOP_BACKOFF}")).await;
+                }
+            }
+        }
+        Ok(())
+    }
 
-async fn observe(&mut self) -> Result<Observation, CommandError> {
+    async fn observe(&mut self) -> Result<Observation, CommandError> {
         let spec = applied_spec(&self.client).await?;
         let status = self.client.status(None, NO_WAIT).await?;
         self.finish_starts(&status).await?;
@@ -243,11 +251,11 @@ async fn observe(&mut self) -> Result<Observation, CommandError> {
             has_volumes: with_data.contains(&node.name),
         };
         let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect();
-        let mut pool = Observation { now: now(), nodes, desired_size: needed, drained, hooks: self.hooks.running().clone() };
+        let mut pool =
+            Observation { now: now(), nodes, desired_size: needed, drained, hooks: self.hooks.running().clone() };
 
         // Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
-        if lacks_capacity(&spec, &status, &self.config.pool)
-        {
+        if lacks_capacity(&spec, &status, &self.config.pool) {
             pool.desired_size = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
         }
         Ok(pool)
@@ -287,11 +295,11 @@ async fn observe(&mut self) -> Result<Observation, CommandError> {
             let token = create_token(&self.client, TokenHolder::Node(Some(node.clone())), TIMEOUT).await?;
             self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: false }))?;
             self.hooks.start(&self.config.start, node.clone(), &token.reveal());
-self.event(format!("starting machine {node}: {reason}")).await;
+            self.event(format!("starting machine {node}: {reason}")).await;
         }
         self.cooldowns.scale_up = since;
 
-                Ok(())
+        Ok(())
     }
 
     async fn drain_one(&mut self, candidates: &[Name], reason: &str) -> Result<(), CommandError> {
@@ -304,9 +312,7 @@ self.event(format!("starting machine {node}: {reason}")).await;
         for node in candidates {
             let report = self.client.drain_report(node).await?;
             if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.outcome)) {
-                self.record(|pending| {
-                    pending.drain = Some(Drain { node: node.clone(), since: now() })
-                })?;
+                self.record(|pending| pending.drain = Some(Drain { node: node.clone(), since: now() }))?;
                 self.client.node(node, NodeAction::Drain).await?;
                 self.event(format!("draining {node}: {reason}")).await;
                 break;
@@ -314,7 +320,6 @@ self.event(format!("starting machine {node}: {reason}")).await;
         }
         Ok(())
     }
-
 
     fn delay_scale_down(&mut self) {
         self.cooldowns.scale_down = now() + self.config.scale_down_delay;
@@ -337,4 +342,3 @@ self.event(format!("starting machine {node}: {reason}")).await;
         let _ = self.client.call(AddNote, [], &NoteRequest { text }).await;
     }
 }
-

@@ -304,8 +304,9 @@ impl<'a> Clusters<'a> {
         let own = of_role(machines, Role::Node);
         let nodes = if own.is_empty() { BTreeMap::new() } else { self.nodes(&self.client()?)? };
         if own.iter().filter_map(|node| nodes.get(node)).any(|node| node.state == NodeState::Undeclared) {
-            self.reporter
-                .progress("the cluster does not declare the new machines yet; run `icefield apply` to schedule replicas on them");
+            self.reporter.progress(
+                "the cluster does not declare the new machines yet; run `icefield apply` to schedule replicas on them",
+            );
         }
         Ok(())
     }

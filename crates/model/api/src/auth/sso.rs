@@ -254,8 +254,9 @@ impl RoleBinding {
     }
 
     fn validate(&self) -> Result<(), InvalidBinding> {
-        let is_open =
-            |(name, pattern): (&String, &String)| pattern == "*" || NON_IDENTIFYING_CLAIMS.contains(&name.trim_start_matches('/'));
+        let is_open = |(name, pattern): (&String, &String)| {
+            pattern == "*" || NON_IDENTIFYING_CLAIMS.contains(&name.trim_start_matches('/'))
+        };
         if self.claims.iter().all(is_open) {
             return Err(InvalidBinding::MatchesEveryone);
         }

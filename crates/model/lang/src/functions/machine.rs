@@ -51,7 +51,8 @@ const RESERVE: ParameterDoc = optional(
 );
 const TAINTS: ParameterDoc =
     optional("taints", "[\"gpu\"]", "[]", "Taints, which repel services that do not tolerate them.");
-const BASE: ParameterDoc = optional("base", "\"std\"", "None", "The base (OS configuration) that the node is built from.");
+const BASE: ParameterDoc =
+    optional("base", "\"std\"", "None", "The base (OS configuration) that the node is built from.");
 const LABELS: ParameterDoc = optional(
     "labels",
     "{\"zone\": \"a\"}",
@@ -118,7 +119,12 @@ pub(crate) static POOL: Function = Function {
             RESERVE,
             TAINTS,
             LABELS,
-            optional("base", "\"std\"", "None", "The base (OS configuration) of the pool's nodes, or kubernetes_control_plane()."),
+            optional(
+                "base",
+                "\"std\"",
+                "None",
+                "The base (OS configuration) of the pool's nodes, or kubernetes_control_plane().",
+            ),
             PORTS,
             optional(
                 "system",

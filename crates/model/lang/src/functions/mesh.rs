@@ -100,7 +100,11 @@ pub(crate) static ALLOW: Function = Function {
         summary: "Authorizes a service, job or gateway to call a meshed service. A service with any rule denies all other calls. Without \
          rules, it accepts calls from its own namespace and from services without a namespace.",
         parameters: &[
-            positional("caller", "\"front\"", "The calling service, job or gateway. Qualify names from other namespaces, like \"bank/web\"."),
+            positional(
+                "caller",
+                "\"front\"",
+                "The calling service, job or gateway. Qualify names from other namespaces, like \"bank/web\".",
+            ),
             required("to", "\"front\"", "The target service, which must be declared in the same file."),
             optional("port", "\"http\"", "None", "Restricts the rule to this port."),
             optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods."),
@@ -167,7 +171,9 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
 /// Reads a list of strings. An empty one would look as if it allowed nothing.
 fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
-        texts if texts.is_empty() => arg.reject("the list is empty", "omit the argument to allow all values".to_owned()),
+        texts if texts.is_empty() => {
+            arg.reject("the list is empty", "omit the argument to allow all values".to_owned())
+        }
         texts => Some(texts),
     }
 }

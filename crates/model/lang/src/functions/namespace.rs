@@ -19,12 +19,7 @@ pub(crate) static NAMESPACE: Function = Function {
             optional("cpu", "20", "None", "The CPU quota: cores, or \"500m\"."),
             optional("memory", "\"40GiB\"", "None", "Memory."),
             optional("resources", "{\"gpu\": 2}", "{}", "Quotas for extended resources."),
-            optional(
-                "max_priority",
-                "10",
-                "0",
-                "The highest priority allowed in the namespace, from -1000 to 1000.",
-            ),
+            optional("max_priority", "10", "0", "The highest priority allowed in the namespace, from -1000 to 1000."),
             optional(
                 "packages",
                 "\"5GiB\"",
@@ -32,7 +27,12 @@ pub(crate) static NAMESPACE: Function = Function {
                 "The disk quota for packages and images on each server; 20 GiB by default.",
             ),
             optional("taints", "[\"bank\"]", "[]", "The taints that the namespace's deployers may tolerate."),
-            optional("volumes", "[rbd(\"shop\", \"db\")]", "[]", "The network volumes that the namespace's deployers may mount."),
+            optional(
+                "volumes",
+                "[rbd(\"shop\", \"db\")]",
+                "[]",
+                "The network volumes that the namespace's deployers may mount.",
+            ),
             optional(
                 "privileged",
                 "True",

@@ -81,7 +81,11 @@ pub(crate) static BALANCE: Function = Function {
          free on the same node.",
         parameters: &[
             positional("resource", "\"cpu\"", "The resource that can become stranded."),
-            positional("needs", "\"memory\"", "The second resource, without which free capacity of the first is stranded."),
+            positional(
+                "needs",
+                "\"memory\"",
+                "The second resource, without which free capacity of the first is stranded.",
+            ),
             positional(
                 "amount",
                 "\"2GiB\"",

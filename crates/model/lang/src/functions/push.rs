@@ -34,7 +34,12 @@ pub(crate) static PUSH: Function = Function {
             ),
             optional("vm_cpu", "2", "1", "The CPU of the VM that runs a pushed flake."),
             optional("vm_memory", "\"1GiB\"", "\"512MiB\"", "The memory of the VM that runs a pushed flake."),
-            optional("vm_disk", "\"10GiB\"", "None", "The size of the \"data\" volume of the VM that runs a pushed flake."),
+            optional(
+                "vm_disk",
+                "\"10GiB\"",
+                "None",
+                "The size of the \"data\" volume of the VM that runs a pushed flake.",
+            ),
             optional(
                 "vm_ports",
                 "{\"ssh\": 22}",

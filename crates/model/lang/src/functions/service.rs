@@ -180,7 +180,9 @@ fn update_strategy(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
             "the update's deadline ({}) is shorter than the health check's grace ({grace}), so a slow start would fail",
             update.deadline
         );
-        let help = "set deadline longer than the health check's grace, or omit deadline to have it computed automatically".to_owned();
+        let help =
+            "set deadline longer than the health check's grace, or omit deadline to have it computed automatically"
+                .to_owned();
         call.session.report(Report::new(call.location(call.step("update")), message).help(help));
     }
     update

@@ -90,7 +90,11 @@ pub(crate) static WEBHOOK: Function = Function {
         name: "webhook",
         summary: "An HTTP server that gets alerts as JSON, for telemetry(). Slack and Mattermost show their field \"text\".",
         parameters: &[
-            positional("url", "\"https://chat.example.org/hook\"", "The webhook URL, which is visible to every user with the viewer role."),
+            positional(
+                "url",
+                "\"https://chat.example.org/hook\"",
+                "The webhook URL, which is visible to every user with the viewer role.",
+            ),
             HEADERS,
         ],
         example: "webhook(\"https://chat.example.org/hook\", headers = {\"Authorization\": secret(\"chat\")})",

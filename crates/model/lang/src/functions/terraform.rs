@@ -138,7 +138,12 @@ pub(crate) static PROVIDER: Function = Function {
                 "{}",
                 "The provider's arguments. Credentials must be secret().",
             ),
-            optional("source", "\"hetznercloud/hcloud\"", "None", "The provider's source address in the Terraform registry."),
+            optional(
+                "source",
+                "\"hetznercloud/hcloud\"",
+                "None",
+                "The provider's source address in the Terraform registry.",
+            ),
             optional("version", "\"~> 1.52\"", "None", "The version constraint."),
         ],
         example: "provider(\"aws\", {\"region\": \"eu-central-1\"})",

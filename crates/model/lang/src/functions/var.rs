@@ -32,7 +32,8 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
         (Some(text), default) => match parse(text, default) {
             Ok(outcome) => outcome,
             Err(expected) => {
-                let message = format!("-D {name}={text}: {text:?} is not {expected}, the type of the variable's default");
+                let message =
+                    format!("-D {name}={text}: {text:?} is not {expected}, the type of the variable's default");
                 call.session
                     .report(Report::new(location, message).help(format!("pass -D {name}={}", example(default))));
                 Outcome::Invalid

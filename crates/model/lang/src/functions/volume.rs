@@ -114,7 +114,8 @@ pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Opti
     let first = named.next();
     if let (Some(first), Some(second)) = (&first, named.next()) {
         let message = format!("the volumes of a replica stay together, so {:?} needs no name", second.volume.as_str());
-        let help = format!("remove this volume's name; it moves together with the named volume {:?}", first.volume.as_str());
+        let help =
+            format!("remove this volume's name; it moves together with the named volume {:?}", first.volume.as_str());
         reject_name(call, message, help);
     }
     first

@@ -153,7 +153,10 @@ impl DeniedCall {
         let request = [methods, paths].into_iter().flatten().map(|word| format!(" {word}")).collect::<String>();
         let what = if request.is_empty() { " a connection".into() } else { request };
         let verdict = if report_only { "would refuse" } else { "refused" };
-        format!("{verdict}{what} from {caller}; to allow the call, add the mesh rule {}", self.rule.to_starlark(&self.service))
+        format!(
+            "{verdict}{what} from {caller}; to allow the call, add the mesh rule {}",
+            self.rule.to_starlark(&self.service)
+        )
     }
 }
 

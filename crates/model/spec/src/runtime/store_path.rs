@@ -58,7 +58,9 @@ impl StorePath {
 
     /// True if it is the path of a package. Its name is the hash of its contents.
     pub fn is_package(&self) -> bool {
-        self.0.strip_prefix(Self::PACKAGE_STORE_DIR).is_some_and(|name| name.starts_with('/') && !name[1..].contains('/'))
+        self.0
+            .strip_prefix(Self::PACKAGE_STORE_DIR)
+            .is_some_and(|name| name.starts_with('/') && !name[1..].contains('/'))
     }
 
     /// Returns the path as text.

@@ -152,9 +152,10 @@ impl Check<'_> {
                 (Some(Port::Tcp(_)), ..) if is_udp => (format!("the upstream port of {name} is not a UDP port"), None),
                 (Some(Port::Udp(_)), ..) if !is_udp => (format!("the upstream port of {name} is not a TCP port"), None),
                 (Some(_), ..) => continue,
-                (None, _, None) => {
-                    (format!("{name} has no port"), Some("add ports = {\"http\": dynamic()} to the upstream service".to_owned()))
-                }
+                (None, _, None) => (
+                    format!("{name} has no port"),
+                    Some("add ports = {\"http\": dynamic()} to the upstream service".to_owned()),
+                ),
                 (None, Some(port), _) => (
                     format!("{name} has no port {:?}", port.as_str()),
                     self.suggestion(port.as_str(), ports.keys().map(Name::as_str)),

@@ -79,9 +79,10 @@ impl Check<'_> {
                 format!("{amount} is a plain number, but nodes have this in bytes: {bytes}"),
                 "write it like \"10GiB\"",
             ),
-            Amount::Count(count) => {
-                (format!("{amount} is in bytes, but nodes have this as a plain number: {count}"), "use a count without a unit, like 1")
-            }
+            Amount::Count(count) => (
+                format!("{amount} is in bytes, but nodes have this as a plain number: {count}"),
+                "use a count without a unit, like 1",
+            ),
         };
         self.report(path, message).help = Some(help.into());
         false

@@ -175,7 +175,8 @@ impl Check<'_> {
         let has_files = machine.kernel.is_some() || machine.initrd.is_some() || machine.root.is_some();
         match (machine.is_nixos(), has_files) {
             (false, false) => {
-                self.report(&at, "at least one module is needed").help = Some("add a NixOS module, or set the kernel and root arguments".into());
+                self.report(&at, "at least one module is needed").help =
+                    Some("add a NixOS module, or set the kernel and root arguments".into());
             }
             (false, true) if machine.kernel.is_none() || (machine.root.is_none() && machine.initrd.is_none()) => {
                 self.report(&at, "a guest without modules needs a kernel, and a root or an initrd");

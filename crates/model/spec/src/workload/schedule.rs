@@ -141,7 +141,8 @@ impl ParsedSchedule {
         if !self.cron.pattern.is_dow_wildcard() {
             return true;
         }
-        let mut lengths = (1..).zip(MAX_DAYS_PER_MONTH).filter(|(month, _)| months.is_empty() || months.contains(month));
+        let mut lengths =
+            (1..).zip(MAX_DAYS_PER_MONTH).filter(|(month, _)| months.is_empty() || months.contains(month));
         lengths.any(|(_, length)| *first <= length)
     }
 

@@ -125,7 +125,8 @@ pub fn replica_variables(
         context.revision.to_string(),
         context.endpoints.to_owned(),
     ];
-    let mut given: BTreeMap<String, String> = BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned()).zip(values).collect();
+    let mut given: BTreeMap<String, String> =
+        BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned()).zip(values).collect();
     given.extend(context.package.map(|directory| (PACKAGE.to_owned(), directory.to_owned())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));

@@ -132,7 +132,10 @@ impl Connection {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.
             let streams = if matches!(self.role, Role::Gateway) { 100 } else { 2_000 };
-            builder.timer(TokioTimer::new()).max_concurrent_streams(streams).max_header_list_size(MAX_HEAD_BYTES as u32);
+            builder
+                .timer(TokioTimer::new())
+                .max_concurrent_streams(streams)
+                .max_header_list_size(MAX_HEAD_BYTES as u32);
             builder
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)

@@ -269,7 +269,8 @@ impl Activation {
                 match result {
                     Ok(()) => {
                         let since = *self.healthy_since.get_or_insert(clock.uptime.max(since));
-                        self.confirmation = format!("the node is healthy; must stay so for {}", attempt.desired.healthy_for);
+                        self.confirmation =
+                            format!("the node is healthy; must stay so for {}", attempt.desired.healthy_for);
                         let enough = clock.uptime - since >= attempt.desired.healthy_for;
                         attempt.on_health(Ok(enough), &machine, &clock);
                     }
@@ -358,7 +359,9 @@ fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), Ho
     let HostError::UnitsFailed(mut units) = error else { return Err(error) };
     tracing::warn!(?units, "systemd units failed during the switch");
     if let Some(before) = &attempt.before {
-        units.retain(|unit| failed_units::unit_definition_differs(unit, before.system.as_ref(), attempt.desired.path.as_ref()));
+        units.retain(|unit| {
+            failed_units::unit_definition_differs(unit, before.system.as_ref(), attempt.desired.path.as_ref())
+        });
     }
     if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
@@ -389,6 +392,7 @@ enum NodeProblem {
 
 /// Waits until `input` names another system than `attempt`. Returns true if the sender of `input` is gone instead.
 async fn superseded(input: &mut watch::Receiver<ActivationInput>, attempt: &Attempt) -> bool {
-    let is_same = |input: &ActivationInput| input.desired.as_ref().is_none_or(|desired| attempt.targets_system(desired));
+    let is_same =
+        |input: &ActivationInput| input.desired.as_ref().is_none_or(|desired| attempt.targets_system(desired));
     input.wait_for(|input| !is_same(input)).await.is_err()
 }

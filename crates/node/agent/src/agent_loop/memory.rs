@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, last_oom_victim, oom_kills, cgroups_with_descendants, cgroups_without_group_oom};
+use icefield_cgroup::{cgroups_with_descendants, cgroups_without_group_oom, groups_of, last_oom_victim, oom_kills};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;

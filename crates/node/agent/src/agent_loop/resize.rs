@@ -64,8 +64,10 @@ impl AgentLoop {
         };
         for (id, run) in self.runs.iter_mut().filter(|(_, run)| run.process.is_some()) {
             // A replica that needs a new process for its size has a new incarnation.
-            let planned =
-                node_config.replicas.get(id).filter(|planned| run.spec.incarnation.matches_desired(node_config, planned));
+            let planned = node_config
+                .replicas
+                .get(id)
+                .filter(|planned| run.spec.incarnation.matches_desired(node_config, planned));
             let Some((from, to)) = run.spec.size.zip(planned.and_then(|planned| planned.size)) else { continue };
             if from == to {
                 continue;

@@ -119,7 +119,11 @@ impl Runs {
         let has_excess =
             |id: &ReplicaId| teams.of(&id.service).and_then(|team| excess.get(&team)).is_some_and(|bytes| *bytes > 0);
         let waiting = node_config.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
-        waiting.map(|id| (id.clone(), "waiting for the team's terminating replicas on this node to free their memory".into())).collect()
+        waiting
+            .map(|id| {
+                (id.clone(), "waiting for the team's terminating replicas on this node to free their memory".into())
+            })
+            .collect()
     }
 
     /// Returns the executables and working directories of all runs.

@@ -143,7 +143,10 @@ impl AgentLoop {
             return waits(&fault);
         }
         if planned.preparation.is_some() {
-            return scan.errors.get(&planned.id).map_or_else(|| waits(&"the volume is being prepared"), |error| waits(error));
+            return scan
+                .errors
+                .get(&planned.id)
+                .map_or_else(|| waits(&"the volume is being prepared"), |error| waits(error));
         }
         let lock = self.launcher.dirs.volume(planned.id).lock();
         let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());

@@ -34,7 +34,12 @@ pub(crate) struct Released {
 
 /// Returns the closures that `node_config` needs.
 pub(crate) fn planned_closures(node_config: &NodeConfig) -> BTreeSet<StorePath> {
-    node_config.units.values().flat_map(|planned| planned.unit.run.store_paths_for_system(&node_config.system)).cloned().collect()
+    node_config
+        .units
+        .values()
+        .flat_map(|planned| planned.unit.run.store_paths_for_system(&node_config.system))
+        .cloned()
+        .collect()
 }
 
 impl Closures {

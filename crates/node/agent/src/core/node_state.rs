@@ -177,7 +177,11 @@ impl NodeState {
                 restarts: replica.restarts,
                 crash_loop: replica.is_crash_looping(),
                 oversized_volume: None,
-                message: waiting_reason.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
+                message: waiting_reason
+                    .or_else(|| messages.get(id))
+                    .cloned()
+                    .or_else(|| replica.message())
+                    .map(Line::from),
                 oom_kills: 0,
                 exit: replica.exit(),
             };

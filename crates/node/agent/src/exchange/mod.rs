@@ -143,8 +143,12 @@ impl Exchange {
         });
         let security = self.peer_security.serving(&self.node);
         let info = CacheInfo { store_dir: dir, ..CacheInfo::default() };
-        let limits =
-            Limits { nar_transfers: MAX_UPLOADS, connections: MAX_CONNECTIONS, clear_when_idle: true, ..Limits::default() };
+        let limits = Limits {
+            nar_transfers: MAX_UPLOADS,
+            connections: MAX_CONNECTIONS,
+            clear_when_idle: true,
+            ..Limits::default()
+        };
         let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
         match Server::from_listener(listener, cache) {
             Ok(server) => server.run_until(security, std::future::pending()).await,

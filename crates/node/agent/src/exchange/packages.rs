@@ -84,7 +84,9 @@ mod tests {
     #[test]
     fn a_package_has_the_same_hash_for_servers_and_nodes() {
         let path: StorePath =
-            format!("{}/0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk", StorePath::PACKAGE_STORE_DIR).parse().unwrap();
+            format!("{}/0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk", StorePath::PACKAGE_STORE_DIR)
+                .parse()
+                .unwrap();
         assert_eq!(hash_of(&path), Some(StoreDir::packages().path(path.as_str()).unwrap().hash()));
     }
 }

@@ -17,7 +17,11 @@ use crate::agent_loop::AgentEvent;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps `own` the first name server in the file at `path`, and tells the agent's loop whenever that begins or ceases to fail.
-pub(crate) async fn maintain_nameserver_entry(path: PathBuf, own: SocketAddr, events: mpsc::UnboundedSender<AgentEvent>) {
+pub(crate) async fn maintain_nameserver_entry(
+    path: PathBuf,
+    own: SocketAddr,
+    events: mpsc::UnboundedSender<AgentEvent>,
+) {
     let mut reported = None;
     loop {
         let file = path.clone();
@@ -37,7 +41,9 @@ pub(crate) async fn maintain_nameserver_entry(path: PathBuf, own: SocketAddr, ev
 
 fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
     if own.port() != 53 {
-        return Err(io::Error::other("the agent's DNS server needs port 53, so stop any other DNS server there, and restart the agent"));
+        return Err(io::Error::other(
+            "the agent's DNS server needs port 53, so stop any other DNS server there, and restart the agent",
+        ));
     }
     if !path.is_symlink() && !path.try_exists()? {
         icefield_fs::write_public(path, b"")?;

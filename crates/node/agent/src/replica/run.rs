@@ -59,7 +59,15 @@ pub(crate) struct TaggedRunEvent {
 impl Run {
     pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
         let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
-        Self { spec, dirs, process: None, has_health_marker: false, template_revision: None, kill_attempts: 0, oom_kills }
+        Self {
+            spec,
+            dirs,
+            process: None,
+            has_health_marker: false,
+            template_revision: None,
+            kill_attempts: 0,
+            oom_kills,
+        }
     }
 
     /// Records that a previous agent has started the process. `healthy` is true if that agent has marked the replica as healthy.

@@ -89,7 +89,9 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
         Ok(Some(record)) if record.run == run => Ok((record.process, RunWatch::Own(child))),
         other => {
             let _ = child.kill().await;
-            let reason = other.err().map_or_else(|| "the supervisor did not record the replica's PID".into(), |error| error.to_string());
+            let reason = other
+                .err()
+                .map_or_else(|| "the supervisor did not record the replica's PID".into(), |error| error.to_string());
             Err(fail(reason))
         }
     }

@@ -33,7 +33,8 @@ impl Servers {
     /// Creates a connection to the servers at these URLs. Each `node` sticks to one of them, so that a large fleet is spread evenly.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
         let server_offset = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
-        let client = Client::over(security.server_http_client(), urls.iter().cloned()).sticky().starting_with(server_offset);
+        let client =
+            Client::over(security.server_http_client(), urls.iter().cloned()).sticky().starting_with(server_offset);
         Self {
             current: watch::Sender::new(client),
             server_offset,

@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
-use icefield_cgroup::{groups_of, container_cgroups};
+use icefield_cgroup::{container_cgroups, groups_of};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, ReplicaDir, record};
 use icefield_runtime::launch::{LaunchSpec, ProcessRecord};

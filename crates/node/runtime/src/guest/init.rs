@@ -18,7 +18,9 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
 use super::setup::{POLL_INTERVAL, create_directory, identity_disk, mount_disk, mount_pseudo_fs, set_up_identity};
-use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, CONFIG_DIR, IMAGE_MOUNT_POINT, enter_command, own_command};
+use super::{
+    CONFIG_DIR, GuestMessage, GuestProgram, GuestSpec, GuestTask, IMAGE_MOUNT_POINT, enter_command, own_command,
+};
 use crate::console::Console;
 use crate::context::Context as _;
 
@@ -180,7 +182,8 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
     create_directory(&Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
-        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make the root file system read-only")?;
+        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"")
+            .context("make the root file system read-only")?;
     }
     Ok(())
 }

@@ -160,8 +160,8 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
 }
 
 fn read_spec() -> io::Result<GuestSpec> {
-    let text =
-        std::fs::read(format!("{CONFIG_DIR}/{SPEC_FILE}")).context("read the guest's config; `guest setup` unpacks it from the config drive")?;
+    let text = std::fs::read(format!("{CONFIG_DIR}/{SPEC_FILE}"))
+        .context("read the guest's config; `guest setup` unpacks it from the config drive")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
 }
 

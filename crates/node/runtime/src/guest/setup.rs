@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, mount};
 
-use super::{GuestDisk, GuestSpec, CONFIG_DIR, read_spec};
+use super::{CONFIG_DIR, GuestDisk, GuestSpec, read_spec};
 use crate::context::Context as _;
 use crate::network::resolver::Resolver;
 use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};

@@ -16,13 +16,14 @@ mod too_long;
 pub(crate) use copy::{pack, unpack};
 pub use environment_file::render_env_file;
 pub(crate) use exec::{
-    SecretValues, die_with_parent, enter_replica, exec_program, join_monitor_cgroups, run_task, take_secret_variables, variables,
+    SecretValues, die_with_parent, enter_replica, exec_program, join_monitor_cgroups, run_task, take_secret_variables,
+    variables,
 };
 pub use exec::{Task, read_spec};
 pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;
-pub(crate) use exit_status::{EXIT_INTERNAL_ERROR, EXIT_EXEC_FAILED, fail};
+pub(crate) use exit_status::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, fail};
 pub use incarnation::Incarnation;
 pub use mount_namespace::renew_private_tmp;
 pub use spec::{

@@ -35,7 +35,9 @@ pub(super) fn switch_user(spec: &LaunchSpec) -> io::Result<()> {
     let kept = declared | kept_capabilities(spec.incarnation.ports.values().copied());
     let missing = declared.difference(capabilities(None)?.permitted);
     if !missing.is_empty() {
-        return Err(io::Error::other(format!("the agent itself lacks capabilities that the service needs: {missing:?}")));
+        return Err(io::Error::other(format!(
+            "the agent itself lacks capabilities that the service needs: {missing:?}"
+        )));
     }
     for capability in CapabilitySet::all().difference(kept).iter() {
         match remove_capability_from_bounding_set(capability) {

@@ -7,7 +7,7 @@ use rustix::process::setsid;
 
 use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
-use crate::launch::{ExecError, EXIT_INTERNAL_ERROR, LaunchSpec, EXIT_EXEC_FAILED, die_with_parent};
+use crate::launch::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, ExecError, LaunchSpec, die_with_parent};
 
 /// Has the driver start the replica in `directory`. Returns an exit status unless it execs.
 pub(super) fn run(directory: &Path, parent: &str) -> i32 {

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::check::join_unit;
 use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
-use crate::launch::{EXIT_INTERNAL_ERROR, EXIT_EXEC_FAILED, ProcessRecord, read_spec};
+use crate::launch::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
 
 /// The grace period of a command.

@@ -14,7 +14,7 @@ use super::running_program::{ProgramExit, ProgramOutput, RunningProgram, Signals
 use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::RunProgress;
-use crate::launch::{ExitRecord, EXIT_INTERNAL_ERROR, LaunchSpec, Outcome, ProcessRecord};
+use crate::launch::{EXIT_INTERNAL_ERROR, ExitRecord, LaunchSpec, Outcome, ProcessRecord};
 use crate::log::RotatingLog;
 use crate::process::{Process, RunLock, kill_descendants};
 use crate::time::unix_time;

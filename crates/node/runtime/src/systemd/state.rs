@@ -89,7 +89,9 @@ impl UnitState {
             }
             (_, 1) => Outcome::Exited { code: self.status, left: None },
             (_, 2 | 3) => Outcome::Signalled { signal: self.status },
-            _ if !self.start_attempted => Outcome::NotStarted { message: "a required systemd unit failed to start".into() },
+            _ if !self.start_attempted => {
+                Outcome::NotStarted { message: "a required systemd unit failed to start".into() }
+            }
             _ if !self.condition => {
                 Outcome::NotStarted { message: "a condition of the systemd unit is not met on this node".into() }
             }

@@ -16,7 +16,12 @@ pub(super) struct Best {
 impl Best {
     /// Starts with the current layout as the best one.
     pub(super) fn new(state: &State<'_>) -> Self {
-        Self { quality: state.quality(), places: state.replica_nodes().to_vec(), has_snapshot: false, undo_log: Vec::new() }
+        Self {
+            quality: state.quality(),
+            places: state.replica_nodes().to_vec(),
+            has_snapshot: false,
+            undo_log: Vec::new(),
+        }
     }
 
     pub(super) fn quality(&self) -> Quality {

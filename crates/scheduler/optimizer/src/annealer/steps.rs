@@ -35,7 +35,9 @@ impl Annealer<'_, '_> {
             match roll {
                 0..CHAIN_THRESHOLD => self.chain::<true>(replica),
                 CHAIN_THRESHOLD..SWAP_THRESHOLD => self.swap::<true>(replica),
-                SWAP_THRESHOLD..REARRANGE_THRESHOLD if !self.smoothing.as_ref().is_some_and(Smoothing::is_on) => self.rearrange(replica),
+                SWAP_THRESHOLD..REARRANGE_THRESHOLD if !self.smoothing.as_ref().is_some_and(Smoothing::is_on) => {
+                    self.rearrange(replica)
+                }
                 _ => self.shift::<true>(replica),
             }
         }

@@ -44,7 +44,9 @@ impl State<'_> {
     fn insertion_delta(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
         let mut broken = 0;
         for limit in &rules.limits {
-            broken += i64::from(self.count_in_domain(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
+            broken += i64::from(
+                self.count_in_domain(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound),
+            );
         }
         for min in &rules.min_domains {
             let opens = u32::from(self.count_in_domain(min.tally, min.label, node) == Some(0));

@@ -107,8 +107,10 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     if admitting.is_empty() {
         if missing > 1 {
             for reason in reasons.iter_mut() {
-                reason.fix =
-                    format!("{}; this fix covers only one of the {missing} replicas that must be placed together", reason.fix);
+                reason.fix = format!(
+                    "{}; this fix covers only one of the {missing} replicas that must be placed together",
+                    reason.fix
+                );
             }
         }
         return;
@@ -117,7 +119,9 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let examples = admitting.iter().take(MAX_EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
     let fix = match (group.remaining_replica_quota(state), domain_capacities(state, group, admitting).first()) {
-        (left, _) if left < missing => format!("raise the namespace's quota, which allows only {left} of the gang's pending replicas"),
+        (left, _) if left < missing => {
+            format!("raise the namespace's quota, which allows only {left} of the gang's pending replicas")
+        }
         (_, Some((capacity, _))) if *capacity < missing => {
             format!("add capacity for {missing}{within}, where only {capacity} can fit, or drop gang")
         }

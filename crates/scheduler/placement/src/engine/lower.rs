@@ -40,7 +40,10 @@ const DISRUPTION_COST: i64 = 1_000 * POINT;
 /// Lowers the state to an optimizer problem, in an order that depends only on names. Returns `None` if the costs overflow 64 bits even in
 /// the coarsest unit.
 pub(crate) fn lower(state: &State, purpose: Purpose) -> Option<Lowered> {
-    COST_UNITS.into_iter().map(|unit| Lowering::new(state, purpose, unit).run()).find(|made| made.problem.check().is_ok())
+    COST_UNITS
+        .into_iter()
+        .map(|unit| Lowering::new(state, purpose, unit).run())
+        .find(|made| made.problem.check().is_ok())
 }
 
 struct Lowering<'a> {

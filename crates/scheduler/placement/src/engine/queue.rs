@@ -99,7 +99,8 @@ impl<'a> OtherScores<'a> {
             }
         }
         for given in &others.by_domain {
-            let inside = state.world.column(given.label).non_empty_domains().map(|domain| given.inside[domain.at()]).max();
+            let inside =
+                state.world.column(given.label).non_empty_domains().map(|domain| given.inside[domain.at()]).max();
             let highest = inside.unwrap_or(given.outside).max(given.outside);
             others.upper_bound = others.upper_bound.saturating_add(highest);
         }

@@ -12,7 +12,9 @@ const SPREAD_PENALTY_POINTS: i64 = 128;
 
 /// Returns the cost of each replica in the same domain, in billionths of a point. `position` is that of `spread` in the service's list.
 pub(crate) fn spread_penalty(spread: &Spread, position: usize) -> i64 {
-    let points = spread.weight.map_or(SPREAD_PENALTY_POINTS >> position.min(7), |weight| i64::from(weight.min(Spread::MAX_WEIGHT)));
+    let points = spread
+        .weight
+        .map_or(SPREAD_PENALTY_POINTS >> position.min(7), |weight| i64::from(weight.min(Spread::MAX_WEIGHT)));
     points * POINT
 }
 

@@ -49,7 +49,11 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
     }
     // A node that is being drained already was confirmed before.
     let has_changed = report.state != NodeState::Draining;
-    if has_changed && !yes && report.unavailable_replicas().next().is_some() && !apply::confirmed(&format!("Drain {node}?"))? {
+    if has_changed
+        && !yes
+        && report.unavailable_replicas().next().is_some()
+        && !apply::confirmed(&format!("Drain {node}?"))?
+    {
         return Err(CommandError::new("not drained"));
     }
     let status = node::request_action(client, node, NodeAction::Drain).await?;

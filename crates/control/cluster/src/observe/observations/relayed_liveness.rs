@@ -31,7 +31,8 @@ impl Observations {
     pub fn renew_session(&mut self, liveness: &LivenessReport, now: Timestamp) -> bool {
         let id = liveness.session;
         for (node, silence) in &liveness.overdue {
-            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.relay_sessions.contains(&id)) else {
+            let Some(observed) = self.nodes.get_mut(node).filter(|observed| observed.relay_sessions.contains(&id))
+            else {
                 continue;
             };
             observed.relay_sessions.retain(|session| *session != id);
@@ -48,7 +49,8 @@ impl Observations {
 
     /// Assigns a node that has just sent a heartbeat to the relay `session`.
     pub fn record_liveness(&mut self, node: &Name, session: u64) {
-        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relay_sessions.contains(&session)) {
+        if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relay_sessions.contains(&session))
+        {
             observed.relay_sessions.push(session);
         }
     }

@@ -66,7 +66,9 @@ impl RolloutView<'_> {
         if rollout.paused.is_some() {
             return None;
         }
-        if self.record.is_blocked_by_dependencies() || rollout.is_in_progress() && rollout.phase == RolloutPhase::Waiting {
+        if self.record.is_blocked_by_dependencies()
+            || rollout.is_in_progress() && rollout.phase == RolloutPhase::Waiting
+        {
             return match self.unmet() {
                 None => Some(RolloutStep::Begin),
                 Some(UnmetDependency::Failed(reason)) => {

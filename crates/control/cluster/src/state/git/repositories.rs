@@ -200,7 +200,8 @@ mod tests {
     }
 
     fn store(letter: &str, bytes: u64, replaces: bool) -> RepositoryStep {
-        let path = format!("{}/{}-{}", StorePath::PACKAGE_STORE_DIR, letter.repeat(32), letter.repeat(20)).parse().unwrap();
+        let path =
+            format!("{}/{}-{}", StorePath::PACKAGE_STORE_DIR, letter.repeat(32), letter.repeat(20)).parse().unwrap();
         RepositoryStep::Store { path, bytes, replaces, shallow: Default::default() }
     }
 

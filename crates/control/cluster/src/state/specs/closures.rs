@@ -31,7 +31,9 @@ impl State {
         }
         // Systems are large, so those of earlier specs are not kept.
         used.extend(self.spec.iter().flat_map(|spec| spec.bases.values()).flat_map(|base| &base.system));
-        self.closures.iter().filter(move |(root, closure)| used.contains(root) || now - closure.published < GC_GRACE_PERIOD)
+        self.closures
+            .iter()
+            .filter(move |(root, closure)| used.contains(root) || now - closure.published < GC_GRACE_PERIOD)
     }
 
     pub(in crate::state) fn publish_closure(&mut self, root: StorePath, mut closure: CachedClosure) -> Effect {

@@ -193,7 +193,8 @@ pub(crate) fn original_sender(app: &App, state: &Agreed, parts: &Parts) -> Arc<P
     if !parts.headers.contains_key(FORWARDED_HEADER) || !is_server(app, state, &peer.presented) {
         return peer;
     }
-    let claimed = parts.headers.get(ORIGINAL_SENDER_HEADER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
+    let claimed =
+        parts.headers.get(ORIGINAL_SENDER_HEADER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
     claimed.map_or(peer, Arc::new)
 }
 

@@ -172,8 +172,10 @@ pub(crate) fn missing_upload_errors(spec: &Spec) -> Problems {
     for (field, name, run) in services.chain(jobs) {
         let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
-            let problem =
-                Problem::new(format!("{field}.{name}.run"), "the workload's files have not been uploaded to the cluster");
+            let problem = Problem::new(
+                format!("{field}.{name}.run"),
+                "the workload's files have not been uploaded to the cluster",
+            );
             problems.add(problem.help("upload the files with `icefield apply FILE`"));
         }
     }

@@ -41,7 +41,9 @@ pub(crate) async fn search(
     let ahead = ahead.unwrap_or_default();
     if !(1..=RebalanceRequest::MAX_SECONDS).contains(&seconds) {
         let longest = RebalanceRequest::MAX_SECONDS;
-        return Err(ApiError::invalid(format!("invalid search time of {seconds} seconds: must be from 1 to {longest}")));
+        return Err(ApiError::invalid(format!(
+            "invalid search time of {seconds} seconds: must be from 1 to {longest}"
+        )));
     }
     check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all CPUs.

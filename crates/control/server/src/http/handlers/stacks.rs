@@ -10,7 +10,7 @@ use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{Author, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
 
-use super::specs::{validate_spec, invalid};
+use super::specs::{invalid, validate_spec};
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
@@ -111,11 +111,13 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     let details: Vec<String> =
         taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
-        let message =
-            "another stack already owns these objects; rename them, or move them here with `icefield apply --take-over`";
+        let message = "another stack already owns these objects; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    validate_spec(state.with_stack(request.stack_name(), request.spec.clone()).map_err(Rejection::from)?, request.stack_name())
+    validate_spec(
+        state.with_stack(request.stack_name(), request.spec.clone()).map_err(Rejection::from)?,
+        request.stack_name(),
+    )
 }
 
 /// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.

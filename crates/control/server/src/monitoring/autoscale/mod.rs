@@ -49,7 +49,8 @@ pub(super) fn decide(
     let mut autoscalers = monitoring.autoscalers.lock();
     let mut decided = ScalingDecisions::default();
     let step = monitoring.step.load(Ordering::Relaxed);
-    autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.matches_service(service)));
+    autoscalers
+        .retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.matches_service(service)));
     for status in &status.services {
         let Some(service) = spec.services.get(&status.name) else { continue };
         let (Some(auto), Some(row)) = (&service.autoscale, rows.get(&Subject::Service(&status.name).key())) else {

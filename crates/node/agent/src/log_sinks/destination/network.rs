@@ -37,7 +37,10 @@ impl Network {
         let mut task = JoinSet::new();
         task.spawn_on(future, runtime);
         // The runtime never stops, so the task was not cancelled.
-        task.join_next().await.expect("a task was just spawned on the JoinSet").unwrap_or_else(|error| resume_unwind(error.into_panic()))
+        task.join_next()
+            .await
+            .expect("a task was just spawned on the JoinSet")
+            .unwrap_or_else(|error| resume_unwind(error.into_panic()))
     }
 
     pub(super) async fn send(&self, request: RequestBuilder) -> reqwest::Result<Response> {

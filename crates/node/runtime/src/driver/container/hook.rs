@@ -136,7 +136,8 @@ impl<'a> NetworkSetup<'a> {
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
         }
         if let Some(user) = container.systemd_user {
-            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).context("delegate the container's cgroup")?;
+            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user)
+                .context("delegate the container's cgroup")?;
         }
         hook.write_all(b"!")
     }

@@ -52,7 +52,10 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
     remove_unused(host);
     let paths = Nix::find(host.nix.clone()).and_then(|nix| nix.closure(closure)).map_err(io::Error::other)?.paths;
     if paths.len() > MAX_PATHS {
-        return Err(io::Error::other(format!("the container's closure has {} store paths; the limit is {MAX_PATHS}", paths.len())));
+        return Err(io::Error::other(format!(
+            "the container's closure has {} store paths; the limit is {MAX_PATHS}",
+            paths.len()
+        )));
     }
     let draft = roots(host).join("draft");
     let store = store_in(&draft, host);
@@ -95,7 +98,8 @@ pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, Start
     }
     let closure = built_closure(launch.unit, launch.system)?;
     let root = roots(host).join(closure.base_name());
-    let mut options = store_mounts(host, &root).context("list the container's Nix closure").map_err(StartError::retryable)?;
+    let mut options =
+        store_mounts(host, &root).context("list the container's Nix closure").map_err(StartError::retryable)?;
     options.extend(OPTIONS.map(str::to_owned));
     let variables = launch.variables.keys().chain(launch.unit.secret_env.keys()).cloned();
     Ok(Root {

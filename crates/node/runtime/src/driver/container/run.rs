@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{max_tasks, oom_kills, path_for_runtime, prepare_for_runtime, cgroups_with_descendants};
+use icefield_cgroup::{cgroups_with_descendants, max_tasks, oom_kills, path_for_runtime, prepare_for_runtime};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
@@ -65,7 +65,8 @@ pub(super) async fn run(
     prepare_for_runtime(&spec.groups);
     command.args(limit_options(spec));
     add_variables(&mut command, &container, spec, secrets)?;
-    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open the container's console")?;
+    let terminal =
+        container.systemd_user.map(ConsoleTerminal::open).transpose().context("open the container's console")?;
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
 
@@ -226,7 +227,8 @@ fn record_address(container: &ContainerSpec) -> io::Result<()> {
         &container.name,
     ]);
     let draft = format!("{ADDRESS_FILE}.new");
-    run_tool_with_stdout(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).context("find the container's address")?;
+    run_tool_with_stdout(&mut inspect, File::create(&draft)?, Podman::TIMEOUT)
+        .context("find the container's address")?;
     fs::rename(draft, ADDRESS_FILE)
 }
 

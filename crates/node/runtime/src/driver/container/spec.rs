@@ -12,8 +12,8 @@ use crate::StartError;
 use crate::accounts::ContainerIds;
 use crate::driver::exec::expand_variables;
 use crate::driver::sandbox::{
-    self, ENDPOINTS_DIR, FILES_DIR, Forward, ImageSettings, NodeImage, Podman, VOLUMES_DIR, forwards, host_name, package_directory,
-    text,
+    self, ENDPOINTS_DIR, FILES_DIR, Forward, ImageSettings, NodeImage, Podman, VOLUMES_DIR, forwards, host_name,
+    package_directory, text,
 };
 use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 use crate::network::resolver::Resolver;

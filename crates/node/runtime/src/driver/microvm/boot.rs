@@ -122,7 +122,9 @@ impl BootFiles {
             let path = path.canonicalize().context(format_args!("find the {name} of the guest's NixOS system"))?;
             match path.starts_with(store.canonicalize()?) {
                 true => regular_file(path),
-                false => Err(io::Error::other(format!("the {name} of the guest's NixOS system is not in the Nix store"))),
+                false => {
+                    Err(io::Error::other(format!("the {name} of the guest's NixOS system is not in the Nix store")))
+                }
             }
         };
         self.kernel = file("kernel")?;

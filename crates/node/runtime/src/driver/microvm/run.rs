@@ -16,7 +16,9 @@ use super::qemu::{self, Qmp};
 use super::spec::{Disk, VmSpec};
 use super::{client, firecracker, snapshot};
 use crate::context::Context as _;
-use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_with_disk_guard};
+use crate::driver::sandbox::{
+    Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_with_disk_guard,
+};
 use crate::guest::{GuestAction, GuestMessage};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::time::unix_time;

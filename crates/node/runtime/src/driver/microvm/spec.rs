@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::boot::BootFiles;
 use super::disks;
 use crate::StartError;
-use crate::driver::sandbox::{self, FILES_DIR, Forward, NodeImage, VOLUMES_DIR, forwards, host_name, random, random_hex};
+use crate::driver::sandbox::{
+    self, FILES_DIR, Forward, NodeImage, VOLUMES_DIR, forwards, host_name, random, random_hex,
+};
 use crate::driver::{DriverHost, DriverSpec, Launch};
 use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
 use crate::launch::ExecContext;
@@ -138,7 +140,9 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
     }
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),
-        Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::DEFAULT_READY_MARKER.to_owned()))),
+        Run::Microvm(machine) => {
+            (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::DEFAULT_READY_MARKER.to_owned())))
+        }
         _ => return Err(StartError::permanent("the unit is not a virtual machine")),
     };
     let channel = channel()

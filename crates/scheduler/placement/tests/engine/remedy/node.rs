@@ -46,7 +46,9 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             }
             fleet.add_host(host);
         }
-        ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "up", "space", "on", "the", "disk", "of", node] => {
+        ["uncordon", node]
+        | ["bring", node, "back", "online"]
+        | ["free", "up", "space", "on", "the", "disk", "of", node] => {
             fleet.host(node).schedulability = Schedulability::Ready
         }
         _ => return false,
