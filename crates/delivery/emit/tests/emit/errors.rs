@@ -35,15 +35,15 @@ fn exec(command: &[&str]) -> Run {
 #[test]
 fn characters_that_no_process_can_be_given() {
     let message = web_error(|unit| unit.run = exec(&["web", "a\0b"]));
-    assert_snapshot!(message, @r"argument 1 of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
+    assert_snapshot!(message, @r"argument 1 of service web contains the character '\0', which is not allowed in the environment or command line of a process; remove it");
     let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "a\0b".into())));
-    assert_snapshot!(message, @r"variable GREETING of service web holds the character '\0', which the environment or command line of a process cannot hold; remove it");
+    assert_snapshot!(message, @r"variable GREETING of service web contains the character '\0', which is not allowed in the environment or command line of a process; remove it");
 }
 
 #[test]
 fn characters_that_systemd_would_ignore_the_variable_for() {
     let message = web_error(|unit| drop(unit.env.insert("GREETING".into(), "\u{1b}[1mhello".into())));
-    assert_snapshot!(message, @r"variable GREETING of service web holds the character '\u{1b}', which the environment of a systemd unit cannot hold; remove it");
+    assert_snapshot!(message, @r"variable GREETING of service web contains the character '\u{1b}', which is not allowed in the environment of a systemd unit; remove it");
 }
 
 #[test]
@@ -56,23 +56,23 @@ fn dangling_references() {
 
 #[test]
 fn programs_that_cannot_be_started() {
-    assert_snapshot!(web_error(|unit| unit.run = exec(&[])), @"service web has no command; name the program and its arguments");
-    assert_snapshot!(web_error(|unit| unit.run = exec(&[""])), @r#"service web cannot be started: its program "" is empty"#);
-    assert_snapshot!(web_error(|unit| unit.run = exec(&["A=b"])), @r#"service web cannot be started: its program "A=b" holds a "="; write its whole path"#);
-    assert_snapshot!(web_error(|unit| unit.run = exec(&["-x"])), @r#"service web cannot be started: its program "-x" starts with "-"; write its whole path"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&[])), @"service web has no command; specify the executable and its arguments");
+    assert_snapshot!(web_error(|unit| unit.run = exec(&[""])), @r#"cannot start service web: executable "" is empty"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&["A=b"])), @r#"cannot start service web: executable "A=b" contains "="; use an absolute path"#);
+    assert_snapshot!(web_error(|unit| unit.run = exec(&["-x"])), @r#"cannot start service web: executable "-x" starts with "-"; use an absolute path"#);
 }
 
 #[test]
 fn files_that_only_agents_give_to_nodes() {
     let package = Package::Directory { path: "app".into(), exclude: Vec::new() };
     let message = web_error(|unit| unit.run = Run::Package { package, command: vec!["./web".into()] });
-    assert_snapshot!(message, @"service web comes with its own files, which only the agents of a cluster give to nodes; have Nix build it (run = nix(…)), or install it on the nodes and leave out package");
+    assert_snapshot!(message, @"service web has a package, which only cluster agents can distribute; build it with Nix (run = nix(…)), or install it on the nodes and remove package");
 }
 
 #[test]
 fn a_working_directory_that_only_agents_create() {
     let of_web = |workdir: &str| web_error(|unit| unit.process.workdir = Some(workdir.into()));
-    assert_snapshot!(of_web("data"), @r#"service web starts in "data", a directory that only agents create; name a volume ("$VOLUME_…") or an absolute path as its workdir"#);
+    assert_snapshot!(of_web("data"), @r#"service web has workdir "data", which only agents create; use a volume ("$VOLUME_…") or an absolute path"#);
     assert_snapshot!(of_web("/$NOPE"), @"the working directory of service web: unknown variable $NOPE");
 }
 
@@ -88,7 +88,7 @@ fn invalid_options() {
     assert_snapshot!(of_base("\"imports\".a", serde_json::json!(1)), @r#"base std: "\"imports\".a" is not a NixOS option; write imports, options and the like as a module"#);
     assert_snapshot!(of_base("a..b", serde_json::json!(1)), @r#"base std: "a..b" is not an attribute path: a name is missing"#);
     assert_snapshot!(of_base("a.b", serde_json::json!([u64::MAX])), @r#"base std: 18446744073709551615 in option "a.b" is too large for an integer in Nix"#);
-    assert_snapshot!(of_base("a.b", serde_json::json!("a\0b")), @r"bases/std.nix holds the character '\0', which a file of Nix cannot hold; remove it");
+    assert_snapshot!(of_base("a.b", serde_json::json!("a\0b")), @r"bases/std.nix contains the character '\0', which is not allowed in a Nix file; remove it");
 }
 
 fn nix(package: &str, program: &str) -> Run {
@@ -105,7 +105,7 @@ fn invalid_packages() {
             unit.run = nix(package, command);
         })
     };
-    assert_snapshot!(of_cow(Target::Nix, "cow say", "moo"), @r#"service cow: "cow say" is not a package: attribute paths are made of letters, digits, "_", "-" and "'", with dots between"#);
+    assert_snapshot!(of_cow(Target::Nix, "cow say", "moo"), @r#"service cow: invalid package "cow say": attribute paths are made of letters, digits, "_", "-" and "'", with dots between"#);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_path_within_a_package_needs_the_nix_target() {
     let unit = &mut spec.services.get_mut("cow").expect("it is declared").unit;
     unit.run = nix("cowsay", "share/cow");
     let error = emit(Target::Systemd, &spec, &plans(&spec)).expect_err("the store path is not known");
-    assert_snapshot!(error, @r#"service cow cannot be started: its program "share/cow" is a path within its package, which the target systemd cannot know; name a program of its bin directory, or use the target nix"#);
+    assert_snapshot!(error, @r#"cannot start service cow: executable "share/cow" is a path inside its package, which target systemd cannot resolve; name an executable in its bin directory, or use target nix"#);
     emit(Target::Nix, &spec, &plans(&spec)).expect("Nix knows the path");
 }
 
@@ -124,7 +124,7 @@ fn inconsistent_node_configs() {
     let mut odd = plans(&spec);
     odd[0].address = "10.0.0.1\nEvil=1".into();
     let message = |plans: &[_]| emit(Target::Nix, &spec, plans).expect_err("it cannot be written").to_string();
-    assert_snapshot!(message(&odd), @r"the address of node metal-1 holds the character '\n', which the environment of a systemd unit cannot hold; remove it");
+    assert_snapshot!(message(&odd), @r"the address of node metal-1 contains the character '\n', which is not allowed in the environment of a systemd unit; remove it");
 
     let mut odd = plans(&spec);
     odd[0].base = Some(name("gone"));
@@ -134,7 +134,7 @@ fn inconsistent_node_configs() {
     let mut odd = plans(&spec);
     let current = spec.services["web"].revision();
     odd[0].units.retain(|revision, unit| *revision == current || unit.service != "web");
-    assert_snapshot!(message(&odd), @"the plan of node metal-1 has the replica web/2 and no unit of its revision; compile the plan again");
+    assert_snapshot!(message(&odd), @"the config of node metal-1 has replica web/2 but no unit for its revision; recompile the node config");
 }
 
 #[test]
@@ -151,16 +151,16 @@ fn runtime_only_files_and_unsupported_secrets() {
         template: text.into(),
         references: icefield_template::references(text).unwrap_or_default(),
     };
-    assert_snapshot!(of_web(Target::Systemd, template("{{ endpoints.api.grpc | first }}"), None), @r#"the file "app.toml" of service web contains endpoints of api, which change while it runs, but the target systemd cannot update files; have the program read api.json in $ICEFIELD_ENDPOINTS (uses = ["api"]), or ask DNS"#);
-    assert_snapshot!(of_web(Target::Nix, template("{{ secrets.key }}"), None), @r#"the file "app.toml" of service web is a template with the secret key in it, but the written files never contain secrets; give the program the secret as a file of its own (content = secret("key"))"#);
+    assert_snapshot!(of_web(Target::Systemd, template("{{ endpoints.api.grpc | first }}"), None), @r#"file "app.toml" of service web contains endpoints of api, which change at runtime, but target systemd cannot update files; read api.json in $ICEFIELD_ENDPOINTS (uses = ["api"]), or use DNS"#);
+    assert_snapshot!(of_web(Target::Nix, template("{{ secrets.key }}"), None), @r#"file "app.toml" of service web is a template that uses secret key, but generated files never contain secrets; pass the secret as a separate file (content = secret("key"))"#);
     let secret = FileContent::Secret { secret: name("key") };
-    assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos(Box::default()))), @r#"service web of the kind nixos cannot be given the file "app.toml": write it into its modules"#);
+    assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos(Box::default()))), @r#"service web of kind nixos does not support files; define "app.toml" in its modules"#);
     let text = FileContent::Text { text: "x".into() };
-    assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm(Box::default()))), @r#"service web of the kind microvm cannot be given the file "app.toml": write it into its modules"#);
+    assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm(Box::default()))), @r#"service web of kind microvm does not support files; define "app.toml" in its modules"#);
     let secret = error_for(Target::Nix, |spec| {
         let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
         unit.run = Run::Nixos(Box::default());
         unit.secret_env.insert("KEY".into(), name("key"));
     });
-    assert_snapshot!(secret, @"service web of the kind nixos has secrets in env, but only programs and containers can have secret variables");
+    assert_snapshot!(secret, @"service web of kind nixos has secrets in env, which only processes and containers support");
 }

@@ -35,13 +35,13 @@ fn of_rules(rules: Value) -> String {
 #[test]
 fn conditions_that_no_label_can_fulfil() {
     let of = |condition: Value| of_rules(json!({"require": {"generation": condition}}));
-    insta::assert_snapshot!(of(json!({})), @"services.web.require.generation: the condition asks for nothing (remove it, or say a value)");
-    insta::assert_snapshot!(of(json!({"in": []})), @r#"services.web.require: "generation" may have no value at all, so no node can match"#);
+    insta::assert_snapshot!(of(json!({})), @"services.web.require.generation: the condition is empty (remove it, or specify a value)");
+    insta::assert_snapshot!(of(json!({"in": []})), @r#"services.web.require: "generation" has an empty list of values, so no node can match"#);
     insta::assert_snapshot!(of(json!({"exists": false, "at_least": 3})), @"services.web.require.generation: a label cannot be absent and have a value");
     insta::assert_snapshot!(of(json!({"exists": false, "in": ["5"]})), @"services.web.require.generation: a label cannot be absent and have a value");
-    insta::assert_snapshot!(of(json!({"at_least": 7, "at_most": 3})), @"services.web.require.generation: no number is at least 7 and at most 3 (did you mean from 3 to 7?)");
-    insta::assert_snapshot!(of(json!({"in": ["5", "6"], "not_in": ["6", "5", "7"]})), @"services.web.require.generation: no value fulfils in and not_in at once, so no node can match");
-    insta::assert_snapshot!(of(json!({"in": ["5", "new"], "at_least": 6})), @"services.web.require.generation: no value fulfils in and the limits at once, so no node can match");
+    insta::assert_snapshot!(of(json!({"at_least": 7, "at_most": 3})), @"services.web.require.generation: the minimum 7 is greater than the maximum 3 (did you mean from 3 to 7?)");
+    insta::assert_snapshot!(of(json!({"in": ["5", "6"], "not_in": ["6", "5", "7"]})), @"services.web.require.generation: no value satisfies in and not_in at once, so no node can match");
+    insta::assert_snapshot!(of(json!({"in": ["5", "new"], "at_least": 6})), @"services.web.require.generation: no value satisfies in and the bounds at once, so no node can match");
     for good in [
         json!({"in": ["5", "6"], "not_in": ["6"]}),
         json!({"exists": true, "at_least": 5, "at_most": 5}),
@@ -99,12 +99,12 @@ fn zero_is_valid_for_every_kind_of_resource() {
 fn a_daemon_with_a_replica_count() {
     let web = json!({"daemon": true, "rules": {"spread": [{"label": "zone", "min_domains": 9}]}});
     insta::assert_snapshot!(problems(&spec(json!({"log": service(web)}), json!({}))), @"
-    services.log.replicas: a daemon runs once on every node that fits, so it has no number of replicas (remove one of the two)
-    services.log.spread: a daemon runs on every node that fits, so there is nothing to spread (remove the spread; require says which nodes fit)
+    services.log.replicas: a daemon runs once on every eligible node, so it cannot set replicas (remove one of the two)
+    services.log.spread: a daemon runs on every eligible node, so it cannot set spread (remove spread; select nodes with require)
     ");
     let mut bound = service(json!({"daemon": true, "replicas": 0}));
     bound["unit"]["singleton"] = json!(true);
-    insta::assert_snapshot!(problems(&spec(json!({"log": bound}), json!({}))), @"services.log.singleton: a daemon belongs to its nodes, so it cannot be a singleton (remove one of the two: no replica of a daemon ever moves to another node)");
+    insta::assert_snapshot!(problems(&spec(json!({"log": bound}), json!({}))), @"services.log.singleton: a daemon is pinned to its nodes, so it cannot be a singleton (remove one of the two: no replica of a daemon ever moves to another node)");
     let quiet = json!({"daemon": true, "replicas": 0});
     let pools = json!({"big": {"count": 4_000_000_000u32, "machine": {"cpu": "1", "memory": "1GiB"}}});
     let services: Value =
@@ -143,7 +143,7 @@ fn affinity_cycles_of_any_length_are_reported_once() {
         (format!("s{at}"), keeping(&with))
     });
     let long = problems(&spec(services.collect::<serde_json::Map<_, _>>().into(), json!({})));
-    insta::assert_snapshot!(long, @"services.s0.affinity: keeping with \"s1\" goes in a circle: s0 → s1 → s2 → s3 → s4 → s5 → s6 → s7 → … → s0 (one of them must come first: remove its affinity to the others)");
+    insta::assert_snapshot!(long, @r#"services.s0.affinity: affinity to "s1" forms a cycle: s0 → s1 → s2 → s3 → s4 → s5 → s6 → s7 → … → s0 (one service must be placed first: remove its affinity to the others)"#);
 
     let pair = |a: &str, b: &str| (a.to_owned(), keeping(&[b.to_owned()]));
     let several = [
@@ -156,8 +156,8 @@ fn affinity_cycles_of_any_length_are_reported_once() {
         pair("g", "c"),
     ];
     insta::assert_snapshot!(problems(&spec(serde_json::Map::from_iter(several).into(), json!({}))), @r#"
-    services.a.affinity: keeping with "b" goes in a circle: a → b → a (one of them must come first: remove its affinity to the others)
-    services.e.affinity: keeping with "f" goes in a circle: e → f → e (one of them must come first: remove its affinity to the others)
+    services.a.affinity: affinity to "b" forms a cycle: a → b → a (one service must be placed first: remove its affinity to the others)
+    services.e.affinity: affinity to "f" forms a cycle: e → f → e (one service must be placed first: remove its affinity to the others)
     "#);
 }
 
@@ -181,17 +181,17 @@ fn discovery_variables() {
         json!({"files": {"a": {"content": content, "mode": "0644"}}})
     };
     assert_eq!(of("", uses(), file("DB_PORT_SQL")), "");
-    insta::assert_snapshot!(of("$DB_PORT_HTTP", uses(), json!({})), @"services.web.run: unknown variable $DB_PORT_HTTP (that port differs from replica to replica: ask DNS for SRV _http._tcp.db.c.icefield, or give it a number)");
+    insta::assert_snapshot!(of("$DB_PORT_HTTP", uses(), json!({})), @"services.web.run: unknown variable $DB_PORT_HTTP (that port is dynamic: look up the SRV record _http._tcp.db.c.icefield, or use a fixed port)");
     insta::assert_snapshot!(of("$DB_HOST", json!([]), json!({})), @r#"services.web.run: unknown variable $DB_HOST (add "db" to uses)"#);
     insta::assert_snapshot!(of("$DB_PORT_SQL", json!([]), json!({})), @r#"services.web.run: unknown variable $DB_PORT_SQL (add "db" to uses)"#);
     insta::assert_snapshot!(of("$DB_HOTS", uses(), json!({})), @"services.web.run: unknown variable $DB_HOTS (did you mean $DB_HOST?)");
     insta::assert_snapshot!(of("", json!([]), file("DB_HOST")), @r#"services.web.files.a: the service has no variable "DB_HOST" (add "db" to uses)"#);
-    insta::assert_snapshot!(of("", uses(), json!({"env": {"DB_HOST": "here", "URL": "$DB_HOST"}})), @r#"services.web.env.URL: unknown variable $DB_HOST (write "$$DB_HOST" to pass on "$DB_HOST" itself, for example to a shell)"#);
+    insta::assert_snapshot!(of("", uses(), json!({"env": {"DB_HOST": "here", "URL": "$DB_HOST"}})), @r#"services.web.env.URL: unknown variable $DB_HOST (write "$$DB_HOST" for a literal "$DB_HOST", for example for a shell)"#);
     let port = json!({"ports": {"host": "dynamic"}, "uses": ["port"]});
     let port = json!({"port": service(json!({})), "web": service(json!({"unit": {
         "run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB",
         "ports": port["ports"], "uses": port["uses"]}}))});
-    insta::assert_snapshot!(problems(&spec(port, json!({}))), @"services.web.uses: $PORT_HOST belongs to the service itself, but also to a service that it uses (rename one of them)");
+    insta::assert_snapshot!(problems(&spec(port, json!({}))), @"services.web.uses: $PORT_HOST is defined both by the service and by a service in uses (rename one of them)");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_dollar_for_the_shell_is_doubled() {
         problems(&spec(json!({"web": service(json!({"unit": unit}))}), json!({})))
     };
     insta::assert_snapshot!(of("login $PW"), @r#"services.web.run: $PW is a secret, and everyone on the node may read command lines (have the program read the variable itself, or give it a file; in a shell command, write "$$PW")"#);
-    insta::assert_snapshot!(of("echo $HOME"), @r#"services.web.run: unknown variable $HOME (write "$$HOME" to pass on "$HOME" itself, for example to a shell)"#);
+    insta::assert_snapshot!(of("echo $HOME"), @r#"services.web.run: unknown variable $HOME (write "$$HOME" for a literal "$HOME", for example for a shell)"#);
     assert_eq!(of("cd $$HOME && login <<< $$PW"), "");
 }
 
@@ -210,8 +210,8 @@ fn a_dollar_for_the_shell_is_doubled() {
 fn option_paths_can_have_quoted_names() {
     let of = |option: &str| problems(&spec(json!({}), json!({"bases": {"std": {"nixos": {option: "/srv"}}}})));
     assert_eq!(of(r#"services.nginx.virtualHosts."example.com".root"#), "");
-    insta::assert_snapshot!(of("services.nginx.virtualHosts.\"example.com"), @r#"bases.std.nixos: "services.nginx.virtualHosts.\"example.com" is not the path of a NixOS option: a quote is never closed"#);
-    insta::assert_snapshot!(of("boot loader"), @r#"bases.std.nixos: "boot loader" is not the path of a NixOS option: names with ' ' must be in quotes"#);
+    insta::assert_snapshot!(of("services.nginx.virtualHosts.\"example.com"), @r#"bases.std.nixos: invalid NixOS option path "services.nginx.virtualHosts.\"example.com": a quote is never closed"#);
+    insta::assert_snapshot!(of("boot loader"), @r#"bases.std.nixos: invalid NixOS option path "boot loader": names with ' ' must be in quotes"#);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn variable_collisions_are_rejected() {
         let web = json!({"uses": ["a", "a-port-b"], "env": env});
         problems(&spec(json!({"a": unit(ports), "a-port-b": unit(json!({})), "web": unit(web)}), json!({})))
     };
-    insta::assert_snapshot!(of(json!({})), @r#"services.web.uses: $A_PORT_B_HOST would contain both the host of "a-port-b" and the port "b-host" of "a" (rename one of them, or A_PORT_B_HOST a value of its own in env)"#);
+    insta::assert_snapshot!(of(json!({})), @r#"services.web.uses: $A_PORT_B_HOST would contain both the host of "a-port-b" and the port "b-host" of "a" (rename one of them, or set A_PORT_B_HOST explicitly in env)"#);
     assert_eq!(of(json!({"A_PORT_B_HOST": "here"})), "", "what the file says comes first");
 }
 
@@ -235,7 +235,7 @@ fn an_exclusive_volume_has_one_owner() {
     let volumes = json!({"data": {"source": {"kind": "nfs", "server": "s", "path": "/export"}}});
     let unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB", "volumes": volumes});
     let job = json!({"jobs": {"migrate": {"unit": unit}}});
-    insta::assert_snapshot!(problems(&spec(json!({"db": service(json!({"replicas": 1, "unit": unit}))}), job)), @r#"jobs.migrate.volumes.data: "db" has "s:/export" too, and only one may"#);
+    insta::assert_snapshot!(problems(&spec(json!({"db": service(json!({"replicas": 1, "unit": unit}))}), job)), @r#"jobs.migrate.volumes.data: "db" already uses the exclusive volume "s:/export""#);
 }
 
 #[test]
