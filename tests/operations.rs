@@ -153,7 +153,7 @@ fn plan_shows_a_diff_and_an_old_version_can_be_restored() {
     let same = apply(&environment, &file);
     assert!(same.stdout.contains("No change"), "{same:#?}");
     let gone = environment.run(["apply", "--version", "1000000", "--yes"]);
-    assert!(gone.code == Some(1) && gone.stderr.contains("is not retained; available revisions:"), "{gone:#?}");
+    assert!(gone.code == Some(1) && gone.stderr.contains("is not retained; available versions:"), "{gone:#?}");
 
     let named = ["api", "web"]
         .map(|name| format!("service(\"{name}\", run = exec([\"true\"]), env = {{\"A\": secret(\"key\")}})\n"));

@@ -27,7 +27,7 @@ fn a_failed_service_is_not_up_to_date_until_it_is_healthy() {
 
     let failed = apply(&environment, &file);
     assert_eq!(failed.code, Some(3), "{failed:#?}");
-    for part in ["db: db/0 ended 3 times", "job migrate: waiting for service db, whose rollout has failed"] {
+    for part in ["db: db/0 exited 3 times", "job migrate: waiting for service db, whose rollout has failed"] {
         assert!(failed.stderr.contains(part), "{part}: {failed:#?}");
     }
     let again = apply(&environment, &file);
@@ -35,7 +35,7 @@ fn a_failed_service_is_not_up_to_date_until_it_is_healthy() {
     assert!(again.stdout.contains("No change") && !again.stdout.contains("matches the file"), "{again:#?}");
     assert!(again.stderr.contains("icefield rollout retry db"), "{again:#?}");
     let plan = environment.run(["plan".as_ref(), file.as_os_str()]);
-    assert!(plan.code == Some(0) && plan.stderr.contains("db: db/0 ended 3 times"), "{plan:#?}");
+    assert!(plan.code == Some(0) && plan.stderr.contains("db: db/0 exited 3 times"), "{plan:#?}");
 
     std::fs::write(&repaired, "").unwrap();
     let retried = environment.ok(["rollout", "retry", "db"]);

@@ -75,7 +75,7 @@ fn machines_join_and_user_roles_are_enforced() {
     let plain = ["agent", "--node", "n1", "--address", "127.77.0.9", "--data", data.to_str().unwrap(), "--server"];
     let reported = |url| cluster.environment.run([&plain[..], &[url]].concat());
     refused(&reported("http://127.0.0.1:7700"), "has a certificate and cannot use plain HTTP");
-    refused(&reported("http://10.9.9.9:7700"), "write https://10.9.9.9:7700");
+    refused(&reported("http://10.9.9.9:7700"), "use https://10.9.9.9:7700");
     let id = taken.split('.').nth(1).unwrap();
     cluster.environment.ok(["auth", "join-token", "revoke", id]);
     let listed = cluster.environment.ok(["auth", "join-token", "list"]);

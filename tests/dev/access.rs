@@ -164,6 +164,6 @@ fn a_dev_cluster_requires_its_token() {
     other.set("ICEFIELD_TOKEN", token);
     other.ok(["status", "--server", api]);
     let elsewhere = other.run(["status", "--server", "http://10.9.9.9:7700"]);
-    assert!(elsewhere.stderr.contains("write https://10.9.9.9:7700"), "{elsewhere:#?}");
+    assert!(elsewhere.stderr.contains("use https://10.9.9.9:7700"), "{elsewhere:#?}");
     cluster.stop();
 }

@@ -79,7 +79,7 @@ fn a_saved_plan_is_applied_unless_it_is_stale() {
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
     assert!(late.stderr.contains("another spec was applied since it was created"), "{late:#?}");
-    assert!(late.stderr.contains("service sleeper differs") && late.stderr.contains("icefield plan"), "{late:#?}");
+    assert!(late.stderr.contains("service sleeper changed") && late.stderr.contains("icefield plan"), "{late:#?}");
 
     save("6");
     for node in ["a", "b", "c"] {

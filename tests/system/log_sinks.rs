@@ -165,7 +165,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     let expected: Vec<String> = numbered(0..400).into_iter().filter(|line| line != "line 333").collect();
     wait_for("all but the bad line", || loki_lines(&loki) == expected);
     wait_for("the status tells of it", || {
-        note(&cluster).contains("log sink central refused 1 line (400 Bad Request: it is bad)")
+        note(&cluster).contains("log sink central rejected 1 line (400 Bad Request: it is bad)")
     });
     let reported = events(&cluster);
     assert_eq!(

@@ -69,7 +69,7 @@ function scenarios.diagnostics(root)
   -- A team's stack needs no cluster(), and has predefined variables.
   vim.api.nvim_buf_set_lines(root, 0, -1, true, { "x = missing" })
   expect_error(root, 0, 4, "missing")
-  vim.api.nvim_buf_set_lines(root, 0, -1, true, { 'service("web", run = exec(["echo", var("environment")]))' })
+  vim.api.nvim_buf_set_lines(root, 0, -1, true, { 'service("web", run = exec(["echo", var("name"), var("environment")]))' })
   expect_clean(root)
 end
 

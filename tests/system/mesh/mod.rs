@@ -234,7 +234,7 @@ fn check_rejects_invalid_mesh_config() {
         ),
         (
             r#"mesh(); allow("x", to = "api"); namespace("n"); service("x", run = exec(["x"]), namespace = "n")"#,
-            "in full: \"n/x\"",
+            "from other namespaces: \"n/x\"",
         ),
     ] {
         declare(&environment, more);

@@ -98,10 +98,7 @@ fn a_repository_without_a_config_gets_one_that_can_be_committed() {
         ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
     ] {
         anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
-        assert_has(
-            &anna.push("framework", "-o dry-run main:master"),
-            &[command, "production deploys from branch main"],
-        );
+        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
     }
     anna.commit(&[("README", "nothing")]);
     anna.refused("empty", "main", "cannot detect how to run this repository");

@@ -37,7 +37,7 @@ fn a_reference_does_not_block_the_owner_of_a_service() {
     assert_eq!(pid(), before);
     fleet.apply("shop", web);
     assert!(!fleet.ok("shop", &["status", "--json"]).contains("dangling-reference"));
-    fleet.assert_rejected(r#"program("web", uses = ["redis"])"#, r#"in full: "bank/redis""#);
+    fleet.assert_rejected(r#"program("web", uses = ["redis"])"#, r#"from other namespaces: "bank/redis""#);
 
     fleet.submit(web);
     fleet.ok("shop", &["apply", "-s", "shop@staging", "team.star", "--yes"]);
@@ -129,7 +129,12 @@ fn terminating_replicas_do_not_pile_up() {
     fleet.assert_rejected(&slow("a", "1h"), "of drain and stop_grace");
     for name in ["a", "bb"] {
         fleet.submit(&slow(name, "5m"));
-        wait_for("the start", || fleet.exec("shop", name, "echo up") == "up\n");
+        // A replica that was never ready is not drained.
+        wait_for("readiness", || {
+            let status: serde_json::Value = serde_json::from_str(&fleet.ok("shop", &["status", "--json"])).unwrap();
+            let services = status["services"].as_array().unwrap();
+            services.iter().any(|service| service["name"] == format!("shop/{name}") && service["healthy"] == 1)
+        });
     }
     fleet.submit(&slow("ccc", "5m"));
     fleet.until_status_has("shop", "terminating replicas");

@@ -120,6 +120,6 @@ mod tests {
         plan().write(&path).unwrap();
         let newer = fs::read_to_string(&path).unwrap().replace("\"icefield_plan\": 1", "\"icefield_plan\": 2");
         fs::write(&path, newer).unwrap();
-        assert!(SavedPlan::read(&path).unwrap_err().text().contains("form 2"));
+        assert!(SavedPlan::read(&path).unwrap_err().text().contains("format 2"));
     }
 }

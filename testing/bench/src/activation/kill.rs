@@ -142,7 +142,7 @@ impl Attempt<'_> {
     fn start(&self) -> Result<Child, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("activation-worker").arg("--root").arg(self.host.root());
-        command.arg("--system").arg(self.new).args(["--asked", &self.requested_at.to_string()]);
+        command.arg("--system").arg(self.new).args(["--requested-at", &self.requested_at.to_string()]);
         command.args(self.well.then_some("--well"));
         command.env_clear().envs(self.host.environment()).stdin(Stdio::null()).stdout(Stdio::piped());
         let agent = command.spawn()?;

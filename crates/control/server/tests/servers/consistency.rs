@@ -107,7 +107,7 @@ fn a_plan_made_against_another_spec_is_refused_and_says_what_changed() {
         let (code, words) = refused(client.apply(&apply).await);
         assert_eq!(code, ErrorCode::PlanOutdated, "{words}");
         assert!(words.contains("another spec was applied since it was created"), "{words}");
-        assert!(words.contains("service web differs"), "{words}");
+        assert!(words.contains("service web changed"), "{words}");
         assert_eq!(client.spec().await.unwrap(), Some(spec(1)));
         let mine = client.plan(&request(3)).await.unwrap();
         let apply = ApplyRequest { expect: mine.basis, ..request(3) };

@@ -53,7 +53,7 @@ fn errors_name_the_invalid_item() {
     ];
     let expected = [
         "node 1 has 2 capacities; it must have 1",
-        "node 1 has comfort -1; it must not be less than 0",
+        "node 1 has soft capacity -1; it must not be less than 0",
         "kind 0 has need -3; it must not be less than 0",
         "kind 0 names service 1, but there are only 1 (counted from 0)",
         "kind 0 has fill 2; it must be -1, 0 or 1",
