@@ -116,19 +116,6 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
         return continue_drain(pool, drain, missing > 0);
     }
 
-    for (name, retry_at) in &pending.stops {
-        if pool.hooks.contains(&(Hook::Stop, name.clone())) {
-            continue;
-        }
-        // A user has joined a machine under this name, or kept the old one from being removed.
-        if pool.node(name).is_some_and(|node| node.joined) {
-            return Some(ScaleAction::CancelStop(name.clone()));
-        }
-        if pool.now >= *retry_at {
-            return Some(ScaleAction::Stop(name.clone()));
-        }
-    }
-
     if missing > 0 && pool.now >= cooldowns.scale_up {
         let mut free: Vec<Name> = pool
             .nodes
@@ -140,7 +127,24 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
         // An interrupted start may have created its machine, so it is repeated before another one is paid for.
         free.sort_by_key(|name| !pending.starts.contains_key(name));
         free.truncate(missing.min(MAX_CONCURRENT_STARTS));
-        return (!free.is_empty()).then_some(ScaleAction::Start(free));
+        if !free.is_empty() {
+            return Some(ScaleAction::Start(free));
+        }
+    }
+
+    // Stops come after starts, so that failing ones cannot starve a scale-up.
+    for (name, retry_at) in &pending.stops {
+        // A start command that is still running could create resources after the stop.
+        if pool.hooks.iter().any(|(_, node)| node == name) {
+            continue;
+        }
+        // A user has joined a machine under this name, or kept the old one from being removed.
+        if pool.node(name).is_some_and(|node| node.joined) {
+            return Some(ScaleAction::CancelStop(name.clone()));
+        }
+        if pool.now >= *retry_at {
+            return Some(ScaleAction::Stop(name.clone()));
+        }
     }
 
     if pool.desired_size < pool.usable() && pool.now >= cooldowns.scale_down {
@@ -256,9 +260,13 @@ mod tests {
         };
         assert_eq!(next(&pool(&[Ready], 1), NOW), Some(CancelStop(web(1))));
         let mut pool = pool(&[Joining, Joining], 2);
-        assert_eq!(next(&pool, NOW), Some(Stop(web(1))));
-        assert_eq!(next(&pool, LATER), Some(ScaleAction::Start(vec![web(2)])));
-        pool.hooks.insert((Hook::Stop, web(1)));
         assert_eq!(next(&pool, NOW), Some(ScaleAction::Start(vec![web(2)])));
+        pool.desired_size = 0;
+        assert_eq!(next(&pool, NOW), Some(Stop(web(1))));
+        assert_eq!(next(&pool, LATER), None);
+        for hook in [Hook::Start, Hook::Stop] {
+            pool.hooks = [(hook, web(1))].into();
+            assert_eq!(next(&pool, NOW), None);
+        }
     }
 }

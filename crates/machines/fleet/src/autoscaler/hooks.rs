@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use icefield_spec::Name;
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
@@ -60,14 +61,20 @@ impl Hooks {
 
 fn shell(script: &str, node: &Name) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", script]).env("ICEFIELD_NODE", node.as_str()).kill_on_drop(true);
+    command.args(["-c", script]).env("ICEFIELD_NODE", node.as_str()).process_group(0).kill_on_drop(true);
     command
 }
 
 async fn run(mut command: Command) -> io::Result<()> {
-    let status = tokio::time::timeout(TIMEOUT.duration(), command.status())
-        .await
-        .map_err(|_| io::Error::other(format!("the command timed out after {TIMEOUT}")))??;
+    let mut child = command.spawn()?;
+    let Ok(status) = tokio::time::timeout(TIMEOUT.duration(), child.wait()).await else {
+        // The process that hangs is usually a child of the shell.
+        if let Some(group) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+            kill_process_group(group, Signal::KILL)?;
+        }
+        return Err(io::Error::other(format!("the command timed out after {TIMEOUT}")));
+    };
+    let status = status?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
 }
 
