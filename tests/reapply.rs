@@ -43,7 +43,7 @@ fn a_failed_service_is_not_up_to_date_until_it_is_healthy() {
     let done = apply(&environment, &file);
     assert_eq!(done.code, Some(0), "{done:#?}");
     let refused = environment.run(["rollout", "retry", "db"]);
-    assert!(refused.stderr.contains("db is as declared"), "{refused:#?}");
+    assert!(refused.stderr.contains("db is up to date"), "{refused:#?}");
     assert!(apply(&environment, &file).stdout.contains("The cluster matches the file"));
 }
 
