@@ -4,8 +4,8 @@
 //! the machines in between. Each step is re-planned, and rejected if it exceeds the reviewed plan.
 
 mod clusters;
+mod plans;
 mod steps;
-mod survey;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,8 +18,8 @@ use icefield_provision::terraform::Terraform;
 use icefield_spec::{Name, Spec};
 
 pub use self::clusters::{Clusters, MemberState, MemberStates};
+pub use self::plans::{PlanSet, machine_names};
 pub use self::steps::{Applier, ApplyOptions};
-pub use self::survey::{PlanSet, machine_names};
 use crate::kubernetes::infrastructure_directory;
 
 /// An evaluated file, and the Terraform that provisions its resources.

@@ -20,7 +20,7 @@ use icefield_provision::seed::Seed;
 use icefield_provision::terraform::{Action, Completed, Plan};
 use icefield_spec::{Millis, Name};
 
-use super::survey::PlannedState;
+use super::plans::PlannedState;
 use super::{Clusters, MemberState, MemberStates, PlanSet, Project, names};
 use crate::known_cluster::KnownCluster;
 

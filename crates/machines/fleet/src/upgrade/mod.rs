@@ -1,7 +1,7 @@
 //! Rolling upgrades of the `icefield` binary over SSH, with rollback.
 
 mod fleet;
-mod trial;
+mod upgrader;
 
 use icefield_client::Client;
 use icefield_command::exit_code::FAILED;
@@ -11,7 +11,7 @@ use icefield_spec::{Millis, Name};
 use tokio::runtime::Runtime;
 
 pub use self::fleet::{Candidate, Fleet};
-use self::trial::Upgrader;
+use self::upgrader::Upgrader;
 
 /// The settings of an upgrade.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub fn run(
     for wave in waves(outdated, options.parallel.into()) {
         attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
-        reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting",));
+        reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting"));
         let mut failures = Vec::new();
         for (machine, result) in wave.iter().zip(trial.upgrade(wave)) {
             match result {
