@@ -170,8 +170,8 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
 
     // Only nodes and servers of the cluster can connect.
     let asked = format!("https://{cache}/nix-cache-info");
-    let stranger = fetch(&Http::new(HttpOptions::default(), Some(no_roots_config())), &asked, None);
-    assert_eq!(stranger.0, 0, "{stranger:?}");
+    let unauthenticated = fetch(&Http::new(HttpOptions::default(), Some(no_roots_config())), &asked, None);
+    assert_eq!(unauthenticated.0, 0, "{unauthenticated:?}");
     let held = IdentityDirectory::new(shop.cluster.data("n2")).load().unwrap().unwrap();
     let keyring = Keyring::new(held.clone());
     let peer = keyring.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));

@@ -151,7 +151,11 @@ mod tests {
     fn a_replica_that_always_fails_causes_a_fifth_more_requests() {
         let now = Instant::now();
         let mut stats = ReplicaStats::new(now, false);
-        let retries = (0..10_000).filter(|_| (stats.add_failure(MS, now), stats.take_retry(now)).1).count();
+        let mut retries = 0;
+        for _ in 0..10_000 {
+            stats.add_failure(MS, now);
+            retries += usize::from(stats.take_retry(now));
+        }
         assert!((2_150..=2_200).contains(&retries), "{retries}");
     }
 }
