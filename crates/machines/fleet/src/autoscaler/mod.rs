@@ -1,7 +1,7 @@
 //! The node autoscaler: starts and stops the machines of a pool as its load changes.
 //!
 //! Each cycle observes the pool, lets `decide` choose one action, and executes it. Operations are written to a state file before they
-//! begin, so a process that is killed leaves no drained or half-started machine behind once it is restarted.
+//! begin, so a process that is killed resumes them once it is restarted.
 
 mod capacity;
 mod decide;
