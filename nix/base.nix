@@ -38,6 +38,7 @@ let
     port: rules:
     lib.elem port rules.allowedTCPPorts || lib.any (range: range.from <= port && port <= range.to) rules.allowedTCPPortRanges;
   closed = lib.filter (port: !lib.any (opens port) ([ firewall ] ++ lib.attrValues firewall.interfaces)) fixedPorts;
+  trustsAnUplink = lib.any (name: name != "lo" && !lib.hasPrefix "ice-" name) firewall.trustedInterfaces;
 
   volatileKeys = lib.attrNames (lib.filterAttrs (_: key: lib.hasPrefix "/run/" key.path) config.deployment.keys or { });
 in
@@ -74,7 +75,7 @@ in
   warnings =
     lib.optional (!isImported && !config.services.openssh.enable)
       "This base has no SSH server; switching to it stops the one that its nodes have now."
-    ++ lib.optional (firewall.enable && firewall.trustedInterfaces == [ "lo" ] && closed != [ ])
+    ++ lib.optional (firewall.enable && !trustsAnUplink && closed != [ ])
       "The firewall closes these fixed ports of services: ${toString closed}. If they run here, add them to networking.firewall.allowedTCPPorts."
     ++ lib.optional config.system.autoUpgrade.enable
       "system.autoUpgrade would replace the system that Icefield has rolled out. Turn it off."

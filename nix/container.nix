@@ -21,7 +21,7 @@
   documentation.enable = lib.mkDefault false;
   systemd.oomd.enable = lib.mkDefault false;
 
-  # The node sets up the network, and forwards only the declared ports.
+  # The node sets up the network, and enforces its policy.
   networking.useDHCP = false;
   networking.useHostResolvConf = false;
   networking.resolvconf.enable = false;

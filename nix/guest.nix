@@ -10,6 +10,7 @@
 
 let
   toplevel = config.system.build.toplevel;
+  hasOwnResolver = config.networking.useDHCP;
   tools = "/run/icefield-tools";
   kernel = config.boot.kernelPackages.kernel;
 
@@ -59,13 +60,15 @@ in
     neededForBoot = true;
   };
 
-  # The hostname, address and resolver are set at boot. Only declared ports reach the guest at all.
+  # The hostname, address and resolver are set at boot. The node enforces the network policy.
   networking.hostName = lib.mkDefault "";
-  networking.useDHCP = false;
+  # A guest on a bridge may enable this for eth0, but the default of a hardware-configuration.nix must not. eth1 leads to the node.
+  networking.useDHCP = lib.mkOverride 500 false;
+  networking.dhcpcd.denyInterfaces = [ "eth1" ];
   networking.usePredictableInterfaceNames = false;
-  networking.resolvconf.enable = false;
+  networking.resolvconf.enable = hasOwnResolver;
   networking.firewall.enable = lib.mkDefault false;
-  environment.etc."resolv.conf".source = "/run/icefield/resolv.conf";
+  environment.etc."resolv.conf" = lib.mkIf (!hasOwnResolver) { source = "/run/icefield/resolv.conf"; };
 
   # The console is the replica's log.
   services.journald.console = "/dev/console";

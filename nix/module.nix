@@ -187,7 +187,9 @@ let
       {
         path =
           with pkgs;
-          [ config.nix.package iproute2 nftables slirp4netns util-linux ]
+          [ config.nix.package conntrack-tools iproute2 nftables slirp4netns util-linux wireguard-tools ]
+          # Every NixOS kernel has WireGuard, but a container has the kernel of its host.
+          ++ lib.optional config.boot.isContainer wireguard-go
           ++ containerTools
           ++ lib.optionals cfg.agent.virtualMachines [ e2fsprogs qemu_kvm ];
         environment = {
@@ -203,7 +205,7 @@ let
           StateDirectoryMode = "0711";
           # No core dumps, since its memory holds secrets. Services can raise the limit for themselves.
           LimitCORE = "0:infinity";
-          # Replicas keep running while the agent is replaced.
+          # Replicas and wireguard-go keep running while the agent is replaced.
           KillMode = "process";
           Delegate = true;
           # A Kubernetes node runs no agent.
@@ -215,6 +217,30 @@ let
   mayRun = role: cfg.${role}.enable || !isStatic;
 
   dynamicPorts = lib.splitString "-" (cfg.agent.settings.ports or "20000-31999");
+
+  # The tunnel, and the interfaces that lead to replicas.
+  clusterInterfaces = "ice-*";
+
+  openPorts = {
+    allowedTCPPorts =
+      lib.optional (mayRun "server") 7700
+      ++ lib.optionals (mayRun "agent") [ 7701 7702 7703 ]
+      ++ lib.optionals (mayRun "git") [ 7722 7723 ];
+    allowedUDPPorts = lib.optional (mayRun "agent") 7705;
+    allowedTCPPortRanges = lib.optional (mayRun "agent") {
+      from = lib.toInt (lib.head dynamicPorts);
+      to = lib.toInt (lib.last dynamicPorts);
+    };
+  };
+
+  # The agent's own nftables table filters this traffic. Published ports and relay ports are forwarded, and need no input rule.
+  clusterTraffic = {
+    trustedInterfaces = [ (if config.networking.nftables.enable then clusterInterfaces else "ice-+") ];
+    extraForwardRules = ''
+      iifname "${clusterInterfaces}" accept
+      oifname "${clusterInterfaces}" accept
+    '';
+  };
 in
 {
   # Every base imports this module, and its configuration may have another copy.
@@ -297,17 +323,20 @@ in
       group = "icefield-server";
     };
 
-    networking.firewall = mkIf cfg.openFirewall {
-      allowedTCPPorts =
-        lib.optional (mayRun "server") 7700
-        ++ lib.optionals (mayRun "agent") [ 7701 7702 7703 ]
-        ++ lib.optionals (mayRun "git") [ 7722 7723 ];
-      allowedTCPPortRanges = lib.optional (mayRun "agent") {
-        from = lib.toInt (lib.head dynamicPorts);
-        to = lib.toInt (lib.last dynamicPorts);
+    networking.firewall = lib.mkMerge [
+      (mkIf cfg.openFirewall openPorts)
+      (mkIf (mayRun "agent") clusterTraffic)
+    ];
+
+    networking.dhcpcd.denyInterfaces = [ clusterInterfaces ];
+    networking.networkmanager.unmanaged = [ "interface-name:${clusterInterfaces}" ];
+    systemd.network = mkIf (mayRun "agent") {
+      networks."10-icefield-unmanaged" = {
+        matchConfig.Name = clusterInterfaces;
+        linkConfig.Unmanaged = true;
       };
-      # Containers call other services through the mesh's proxy.
-      interfaces.podman0.allowedTCPPorts = [ 7704 ];
+      # Otherwise a restart of networkd would delete the agent's routes.
+      config.networkConfig.ManageForeignRoutes = lib.mkDefault false;
     };
 
     systemd.services = {

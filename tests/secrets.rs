@@ -157,7 +157,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         assert!(
             status == 200
                 || operation.access == icefield_api::Access::Server
-                || ["node-", "base-", "package", "closure", "replica-", "forecast"]
+                || ["node-", "detect-nat", "base-", "package", "closure", "replica-", "forecast"]
                     .iter()
                     .any(|of| operation.id.starts_with(of)),
             "{path}: {status} {body}"

@@ -8,11 +8,11 @@ node("node-b", cpu = 2, memory = "4GiB")
 service("forge",
     run = nixos([nix_file("forge.nix")], publish = {"http": 3000}),
     memory = "1GiB",
-    ports = {"http": fixed(3000)},
+    ports = {"http": 3000},
     health = http("/api/healthz", port = "http"))
 
 # Stateless, so its replicas can fail over.
 service("web",
-    run = nixos([nix_file("web.nix")], publish = {"http": 80}, ephemeral = True),
+    run = nixos([nix_file("web.nix")], publish = {"http": dynamic()}, ephemeral = True),
     replicas = 2,
-    ports = {"http": dynamic()})
+    ports = {"http": 80})

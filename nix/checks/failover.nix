@@ -13,11 +13,11 @@ let
     services.web.unit = {
       cpu = "100m";
       memory = "512MiB";
-      ports.http = "dynamic";
+      ports.http.fixed = 80;
       run = {
         kind = "nixos";
         modules = [ { name = "web"; text = module; } ];
-        publish.http = 80;
+        publish.http.port = 8080;
         ephemeral = true;
         closures.x86_64-linux = container;
       };
@@ -31,7 +31,7 @@ in
     def serving_node():
         for replica in status()["services"][0]["replicas"]:
             if replica["state"] == "healthy":
-                if n1.execute(f"curl -sm 5 {replica['node']}:{replica['ports']['http']}")[1] == "hello":
+                if n1.execute(f"curl -sm 5 {replica['node']}:8080")[1] == "hello":
                     return replica["node"]
 
     n1.succeed("icefield apply --yes ${spec}")

@@ -34,7 +34,7 @@ if var("run", default = "yes") in ["yes", "idle"]:
             while :; do sleep 1000 & wait $!; done""",
         env = {"KEY": secret("key"), "NOTE": "$FILE_NOTE"},
         files = [file(FILES + "note", content = template("replica {{ index }}"))],
-        ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",
+        ports = {"http": dynamic()}, public = ["http"], volumes = {"data": volume(size = "64MiB")}, drain = "0s",
         health = http("/", port = "http", grace = "1m", timeout = "10s"))
     program("stubborn", "trap '' TERM; while :; do sleep 1; done", stop_grace = "1s",
         health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], interval = "30s", timeout = "30s", grace = "1m"))
@@ -49,6 +49,7 @@ if var("run", default = "yes") == "failing":
 pub(crate) struct Node {
     pub(crate) cluster: SecureCluster,
     name: String,
+    address: String,
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
     preparation: String,
@@ -65,6 +66,7 @@ impl Node {
         let mut node = Self {
             cluster: SecureCluster::start(),
             name: format!("n{number}"),
+            address: format!("127.77.0.{number}"),
             options: Vec::new(),
             preparation: String::new(),
 
@@ -83,7 +85,7 @@ impl Node {
     /// Starts the node's agent with these options.
     pub(crate) fn join(&mut self, options: &[&str]) {
         let token = self.cluster.token(&["auth", "join-token", "create", "--node", &self.name]);
-        self.options = options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()).collect();
+        self.options.extend(options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()));
         self.start_agent();
         self.cluster.wait_for_heartbeat(&[&self.name]);
     }
@@ -130,7 +132,13 @@ impl Node {
 
     /// Returns the node's address.
     pub(crate) fn address(&self) -> String {
-        format!("127.77.0.{}", &self.name[1..])
+        self.address.clone()
+    }
+
+    /// Gives the node another address than one on loopback, before it joins.
+    pub(crate) fn set_address(&mut self, address: String) {
+        self.options.extend(["--address".to_owned(), address.clone()]);
+        self.address = address;
     }
 
     /// Returns the agent's directory.

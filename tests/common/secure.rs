@@ -127,7 +127,9 @@ impl SecureCluster {
     pub(crate) fn agent_arguments(&self, node: &str, servers: &[&str], more: &[&str]) -> Vec<OsString> {
         let number = node.trim_start_matches(|letter: char| !letter.is_ascii_digit());
         let mut arguments: Vec<OsString> = ["agent", "--node", node].map(Into::into).into();
-        arguments.extend(["--address".into(), format!("127.77.0.{number}").into()]);
+        if !more.contains(&"--address") {
+            arguments.extend(["--address".into(), format!("127.77.0.{number}").into()]);
+        }
         arguments.extend([
             "--ports".into(),
             format!("{}-{}", self.first_node_port, self.first_node_port + NODE_PORTS - 1).into(),

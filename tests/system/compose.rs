@@ -1,13 +1,14 @@
-//! `icefield import` of the ten projects in `tests/system/compose`. They run without an edit, with stand-ins for their images.
+//! Compose projects as the input of commands. Those in `tests/system/compose` run with stand-ins for their images.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use icefield_lab::{TestImage, TestRegistry, require};
 use serde_json::json;
 
-use crate::common::{DevCluster, TestEnvironment, all_healthy, get, service};
+use crate::common::conformance::Node;
+use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, assert_has, get, output, service};
 
 /// Each image with its tag, and the ports on which its stand-in answers with the image's name.
 const IMAGES: [(&str, &str); 20] = [
@@ -57,6 +58,10 @@ const PROJECTS: [(&str, &str, &str, &str); 10] = [
     ("wordpress", "wordpress", "test -s /run/secrets/db_password && wget -qO- http://db:3306/", "mariadb"),
 ];
 
+fn sample(project: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose").join(project)
+}
+
 fn stand_in(name: &str, ports: &str) -> TestImage {
     let serve = format!(
         "#!/bin/sh\ntrap exit TERM INT\nfor port in {ports}; do httpd -p $port -h /www || exit; done\nsleep 3600 & wait\n"
@@ -82,10 +87,113 @@ fn a_directory_with_a_compose_file_is_recognised() {
     assert!(mistyped.stderr.contains("cannot read shpo"), "{mistyped:#?}");
     let outcome = environment.run(["import", "shop"]);
     assert!(outcome.stdout.contains("cluster(\"shop\")"), "{outcome:#?}");
-    assert!(outcome.stderr.contains("note: web: privileged is not converted"), "{outcome:#?}");
+    assert_has(&outcome.stderr, &["Will not work:\n  - web: privileged is dropped"]);
+    assert_eq!(outcome.code, Some(3));
+    for command in ["check", "plan", "dev"] {
+        let outcome = environment.run([command, "shop"]);
+        assert!(outcome.code == Some(1) && outcome.stderr.contains("Will not work"), "{outcome:#?}");
+    }
     let outcome = environment.run(["import", "shop", "--out", "icefield.star"]);
     assert!(outcome.code != Some(0) && outcome.stderr.contains("is not in the same directory as"), "{outcome:#?}");
     assert!(fs::metadata(environment.path("icefield.star")).is_err());
+}
+
+#[test]
+fn a_link_cannot_copy_a_file_from_outside_the_project() {
+    let environment = TestEnvironment::new();
+    environment.write("shop/compose.yaml", "services: {web: {image: nginx, env_file: web.env}}");
+    std::os::unix::fs::symlink(environment.write("private", "KEY=hunter2"), environment.path("shop/web.env")).unwrap();
+    let outcome = environment.run(["import", "shop"]);
+    assert!(outcome.stdout.is_empty() && outcome.stderr.contains("cannot read \"web.env\""), "{outcome:#?}");
+}
+
+/// `docker compose config` resolves everything that the loader does. So its output must convert like the project itself.
+#[test]
+fn projects_are_loaded_as_docker_compose_loads_them() {
+    let environment = TestEnvironment::new();
+    let declarations = |command: &mut Command| {
+        let outcome = Outcome::from(command.output().unwrap());
+        assert_eq!(outcome.code, Some(0), "{command:?}: {outcome:#?}");
+        outcome.stdout.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect::<Vec<_>>().join("\n")
+    };
+    let variants = [
+        ("layered", "", None),
+        ("layered", "-f compose.yaml --profile debug -p other", None),
+        ("layered", "-f compose.yaml -f docker-compose.override.yaml --env-file queue/.env", None),
+        ("layered", "", Some(("COMPOSE_FILE", "queue/compose.yaml"))),
+        ("layered", "", Some(("COMPOSE_PROFILES", "*"))),
+        ("layered", "", Some(("TAG", "from-shell"))),
+    ];
+    for (project, options, variable) in PROJECTS.map(|(project, ..)| (project, "", None)).into_iter().chain(variants) {
+        let directory = sample(project);
+        let mut compose = Command::new(require::program("docker-compose"));
+        compose.current_dir(&directory).args(options.split_whitespace()).envs(variable).arg("config");
+        let rendered = fs::File::open(environment.write("rendered.yaml", &output(&mut compose))).unwrap();
+        let expected =
+            declarations(environment.command().current_dir(&directory).args(["import", "-"]).stdin(rendered));
+        let mut import = environment.command();
+        import.current_dir(&directory).arg("import").args(options.split_whitespace()).envs(variable);
+        let actual = declarations(&mut import);
+        assert!(actual == expected, "{project} {options} {variable:?}:\n{actual}\n\nexpected:\n{expected}");
+    }
+}
+
+/// Writes a project with a service `db` that has a secret, and a one-off service that exits.
+fn write_project(environment: &TestEnvironment, name: &str, registry: &TestRegistry) {
+    let image = format!("{}/busybox:1", registry.address());
+    let text = format!(
+        "services:\n  db: {{image: '{image}', init: true, command: sleep 1000, secrets: [db_key]}}\n  \
+         seed: {{image: '{image}', command: sh -c exit}}\nsecrets: {{db_key: {{file: key.txt}}}}\n"
+    );
+    environment.write(&format!("{name}/compose.yaml"), &text);
+    environment.write(&format!("{name}/key.txt"), name);
+}
+
+fn busybox_registry() -> TestRegistry {
+    require::root();
+    require::programs(&["podman", "/bin/busybox", "docker-registry"]);
+    let registry = TestRegistry::start();
+    registry.push("busybox", "1", &TestImage::busybox());
+    registry
+}
+
+#[test]
+fn two_projects_coexist_in_a_cluster_that_had_no_spec() {
+    let registry = busybox_registry();
+    let mut node = Node::new(171);
+    node.join(&[]);
+    let environment = &node.cluster.environment;
+    for name in ["shop", "blog"] {
+        write_project(environment, name, &registry);
+        let plan = environment.run(["plan", name]);
+        assert_eq!(plan.code, Some(2), "{plan:#?}");
+        assert!(!node.ok(&["secret", "list"]).contains(name), "a plan stores nothing");
+        node.ok(&["apply", "--yes", &format!("{name}/compose.yaml")]);
+    }
+    for name in ["shop", "blog"] {
+        assert_eq!(node.shell(&format!("{name}/db"), "cat /run/secrets/db_key"), name);
+        node.until(&format!("{name}/seed"), "it has completed", |replica| replica["state"] == "completed");
+        assert_has(&node.ok(&["apply", "--yes", name]), &["The cluster matches the file."]);
+    }
+    assert_eq!(environment.json(["status", "--json"])["nodes"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn dev_follows_a_new_override_file_and_starts_again_on_its_data() {
+    let registry = busybox_registry();
+    let environment = TestEnvironment::new();
+    write_project(&environment, "shop", &registry);
+    let start = || DevCluster::start(&environment, &environment.path("shop"), Some(&environment.path("data")));
+    let observed = || environment.run(["exec", "db", "--", "sh", "-c", "echo $MODE; cat /run/secrets/db_key"]).stdout;
+    let cluster = start();
+    assert_eq!(observed(), "\nshop");
+    assert_has(&environment.ok(["apply", "--yes", "shop"]), &["The cluster matches the file."]);
+    environment.write("shop/compose.override.yml", "services: {db: {environment: [MODE=debug]}}");
+    cluster.until("the override is applied", |_| observed() == "debug\nshop");
+    cluster.stop();
+    let cluster = start();
+    cluster.until("the service runs again", |_| observed() == "debug\nshop");
+    cluster.stop();
 }
 
 /// Scenarios that take minutes.
@@ -106,7 +214,7 @@ mod platforms {
             let mut environment = TestEnvironment::new();
             environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
             podman.iter().for_each(|(variable, value)| environment.set(variable, value));
-            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose").join(project);
+            let source = sample(project);
             assert!(
                 Command::new("cp").arg("-r").arg(source).arg(environment.path(project)).status().unwrap().success()
             );

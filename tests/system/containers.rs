@@ -308,8 +308,8 @@ cluster("two")
 node("a", cpu = 1, memory = "1GiB")
 node("b", cpu = 1, memory = "1GiB")
 def one(name, command, **more):
-    service(name, run = container(dockerfile("app", args = {"FILE": "text"}), command, publish = {"http": 80}),
-        ports = {"http": 8080}, memory = "32MiB", stop_grace = "1s", drain = "0s", update = rolling(healthy_for = "100ms"), **more)
+    service(name, run = container(dockerfile("app", args = {"FILE": "text"}), command, publish = {"http": 8080}),
+        ports = {"http": 80}, memory = "32MiB", stop_grace = "1s", drain = "0s", update = rolling(healthy_for = "100ms"), **more)
 one("db", ["httpd", "-f", "-p", "80", "-h", "/site"], health = http("/text", port = "http"))
 one("web", ["sh", "-c", "trap 'cat /etc/peers' HUP; while :; do sleep 1 & wait; done"], after = ["db"],
     files = [file("/etc/peers", content = template("{{ endpoints.db.http | length }} of db\n"), reload = signal("HUP"))])
@@ -325,7 +325,7 @@ fn dockerfile_containers_discover_each_other_and_rebuild_on_change() {
     environment.write("app/Dockerfile", "FROM docker.io/library/busybox\nARG FILE\nCOPY $FILE /site/\n");
     environment.write("app/text", "first");
     let cluster = DevCluster::start(&environment, &environment.write("icefield.star", TWO), None);
-    let page = || environment.run(["exec", "web/0", "--", "wget", "-qO-", "db:8080/text"]).stdout;
+    let page = || environment.run(["exec", "web/0", "--", "wget", "-qO-", "db/text"]).stdout;
     wait_for("the page of db, by its name", || page() == "first");
     environment.write("app/text", "second");
     wait_for("the new image", || page() == "second");

@@ -70,12 +70,7 @@ pub fn workloads(spec: &Spec) -> impl Iterator<Item = Workload<'_>> {
 /// Returns the ports to listen on in a private network namespace. Dynamic ports are derived from their names, so adding a port does not
 /// renumber the others.
 pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
-    let published = |name| match &unit.run {
-        Run::Container(container) => container.publish.get(name).copied(),
-        _ => None,
-    };
-    let declared =
-        unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), published(name).or(port.number())?)));
+    let declared = unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), port.number()?)));
     let mut ports: BTreeMap<Name, u16> = declared.collect();
     for name in unit.ports.keys() {
         if ports.contains_key(name) {
@@ -83,9 +78,7 @@ pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
         }
         let hash = name.as_str().bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % 10_000);
         let first = if name == "http" { 8080 } else { 20_000 + hash as u16 };
-        let is_taken = |number: &u16| {
-            ports.values().any(|own| own == number) || unit.ports.values().any(|port| port.number() == Some(*number))
-        };
+        let is_taken = |number: &u16| ports.values().any(|own| own == number);
         let number = (first..=u16::MAX).find(|number| !is_taken(number)).unwrap_or(first);
         ports.insert(name.clone(), number);
     }
@@ -179,8 +172,10 @@ pub struct ReplicaFacts {
     pub index: ReplicaIndex,
     /// The node that it runs on.
     pub node: Name,
-    /// The advertised address.
+    /// The address to listen on.
     pub address: &'static str,
+    /// The address at which others reach it.
+    pub ip: &'static str,
     /// The port numbers by name.
     pub ports: BTreeMap<Name, u16>,
     /// The replicas of each used service.
@@ -217,6 +212,7 @@ impl Workload<'_> {
             index: facts.index,
             node: &facts.node,
             address: facts.address,
+            ip: facts.ip,
             revision: &Revision::of(&facts.index),
             ports: &facts.ports,
             endpoints: directories.endpoints,
@@ -253,11 +249,11 @@ impl Workload<'_> {
         files.map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the paths at which a volume is mounted.
+    /// Returns the paths at which a volume is mounted whole and writable.
     pub fn mount_points(&self, volume: &Name, directories: &Directories) -> Vec<String> {
         let usual = format!("{}/{volume}", directories.volumes);
         let Run::Container(container) = &self.unit.run else { return vec![usual] };
-        let is_this = |mount: &ContainerMount| matches!(mount, ContainerMount::Volume { volume: own } if own == volume);
+        let is_this = |mount: &ContainerMount| matches!(mount, ContainerMount::Volume(own) if own.volume == *volume && !own.is_restricted());
         let declared = container.mounts.iter().filter(|(_, mount)| is_this(mount)).map(|(path, _)| path.clone());
         declared.chain((!container.mounts.contains_key(&usual)).then_some(usual)).collect()
     }
@@ -307,6 +303,7 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         log_sinks,
         push,
         telemetry,
+        network,
         mesh: _,
         declared_by: _,
     } = spec;
@@ -321,6 +318,7 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         (lease.is_some(), "lease", "the platform decides when a node is lost"),
         (*policy != Default::default(), "placement()", "this setting is ignored on the target platform"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
+        (network.is_some(), "network()", "the platform's own network is used"),
         (push.is_some(), "push()", "this setting is ignored on the target platform"),
         (telemetry.is_some(), "telemetry()", "nothing is exported, and no alerts are sent"),
     ]);
@@ -335,6 +333,20 @@ pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
         (process.nice > 0, "nice", "this setting is ignored on the target platform"),
         (files.values().any(|file| file.reload.is_some()), "reload", "changing a file recreates the replicas"),
     ]);
+    if let Run::Container(container) = &workload.unit.run {
+        let mut mounts = workload.unit.run.containers().flat_map(|container| container.mounts.values());
+        let is_seeded = mounts.any(|mount| matches!(mount, ContainerMount::Volume(mount) if mount.seed));
+        let is_unchecked = matches!(workload.kind, WorkloadKind::Service(_)) && workload.unit.health.is_none();
+        findings.differ([
+            (is_seeded, "mounts", "new volumes start empty, without the image's files"),
+            (
+                container.image_volumes,
+                "image_volumes",
+                "a VOLUME of the image persists only if a volume is mounted there",
+            ),
+            (is_unchecked && !container.ignore_healthcheck, "image_healthcheck", "the image's HEALTHCHECK is ignored"),
+        ]);
+    }
     if let WorkloadKind::Service(service) = workload.kind {
         let has_objectives = service.deadline.is_some() || !service.objectives.is_empty();
         findings.differ([

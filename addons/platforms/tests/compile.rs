@@ -41,10 +41,11 @@ fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, R
 
 #[test]
 fn everything_has_these_objects_and_differences() {
-    let spec = spec(include_str!("everything.star")).resolve();
-    let manifests = compile(&spec, Some(IstioMode::Ambient)).unwrap();
+    let text = include_str!("everything.star");
+    let manifests = compile(&spec(text).resolve(), Some(IstioMode::Ambient)).unwrap();
     let files: String = manifests.files().iter().map(|(path, text)| format!("# {path}\n{text}")).collect();
     insta::assert_snapshot!("kubernetes", format!("{}\n\n{files}", summary(&manifests.differences).join("\n")));
+    let spec = spec(&text.replace(r#"default = "kubernetes""#, r#"default = "nomad""#)).resolve();
     let jobs = icefield_nomad::jobs::compile(&spec, &packages()).unwrap();
     let files: String = jobs.files().into_iter().map(|(_, text)| text).collect();
     insta::assert_snapshot!("nomad", format!("{}\n\n{files}", summary(&jobs.differences).join("\n")));
@@ -88,14 +89,20 @@ fn no_setting_is_dropped_silently() {
         | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
         | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | affinity = ["other"] | anti_affinity = ["other"]
         | tolerate = ["a"] | layout = "packed" | move_cost = 1 | priority = 1 | singleton = True | restart = "never" | drain = "9s"
-        | talks_to = {"other": "1MiB"} | gang = True
+        | talks_to = {"other": "1MiB"} | gang = True | memory_limit = "1GiB" | memory_limit = "unlimited" | aliases = ["b"]
+        | headless = True | route_unready = True | virtual_ports = {1: "http"} | volumes = {"v": volume(shared = "v")}
         | after = ["other"] | stop = signal("QUIT") | stop_grace = "1s" | metrics = http("/", port = "http") | health = tcp("http")
         | health = command(["true"]) | health = grpc("http") | process = process(umask = "077") | process = process(nice = 1)
         | process = process(limits = {"core": 0}) | process = process(workdir = "/a") | process = process(read_only_root = True)
         | process = process(capabilities = ["NET_RAW"]) | update = canary() | update = blue_green() | update = rolling(max_surge = 1)
         | update = rolling(rollback = False) | update = rolling(healthy_for = "9s") | update = rolling(deadline = "9m")"#;
-    let results = |setting: &str| {
-        let service = format!(r#"service("a", run = container("a"), ports = {{"http": dynamic()}}, {setting})"#);
+    const OF_CONTAINER: &str = r#"publish = {"http": 1} | publish = {"http": "127.0.0.1:1"} | hostname = "b" | shm_size = "1GiB"
+        | extra_hosts = {"b": "1.2.3.4"} | sysctls = {"net.a": "1"} | cap_add = ["KILL"] | cap_drop = ["ALL"] | tty = True
+        | stdin_open = True | sidecars = [task("b", container("b"))] | init_steps = [task("b", container("b"))]
+        | mounts = {"/a": scratch("a")} | mounts = {"/a": bind("a")} | image_volumes = False | image_healthcheck = False"#;
+    let results = |setting: &str, of_container: &str| {
+        let service =
+            format!(r#"service("a", run = container("a", {of_container}), ports = {{"http": dynamic()}}, {setting})"#);
         let spec = spec(&format!(
             "cluster(\"c\")\nservice(\"other\", run = container(\"a\"), ports = {{\"http\": 80}})\n{service}"
         ))
@@ -107,11 +114,32 @@ fn no_setting_is_dropped_silently() {
             format!("{:?}", icefield_nomad::jobs::compile(&spec, &packages())).replace(&revision, ""),
         ]
     };
-    let plain = results("");
+    let plain = results("", "");
     for setting in SETTINGS.split('|').map(str::trim) {
-        let with = results(setting);
+        let with = results(setting, "");
         assert!(with[0] != plain[0] && with[1] != plain[1], "{setting}");
     }
+    for setting in OF_CONTAINER.split('|').map(str::trim) {
+        let with = results("", setting);
+        assert!(with[0] != plain[0] && with[1] != plain[1], "{setting}");
+    }
+}
+
+#[test]
+fn without_a_mesh_rules_are_a_network_policy_that_leaves_published_ports_open() {
+    let spec = spec(
+        r#"cluster("c"); allow("web", to = "db", port = "sql")
+service("web", run = container("a"), uses = ["db"])
+service("db", run = container("a", publish = {"http": 8080}), ports = {"sql": "5432/tcp", "http": 80})"#,
+    )
+    .resolve();
+    let objects = compile(&spec, None).unwrap().objects.remove("c/db").unwrap();
+    let policy = objects.iter().find(|object| object.id().kind == "NetworkPolicy").unwrap();
+    assert_eq!(policy.text("/spec/ingress/1/ports/0/port"), "sql");
+    assert_eq!(policy.items("/spec/ingress")[2..], [json!({ "ports": [{ "port": "http", "protocol": "TCP" }] })]);
+    // Nomad's tasks call each other at their nodes.
+    let (_, web) = icefield_nomad::jobs::compile(&spec, &packages()).unwrap().files().remove(1);
+    assert!(web.contains(r#""DB_PORT_HTTP": "8080""#) && web.contains(r#""DB_PORT_SQL": "5432""#), "{web}");
 }
 
 /// A call as Istio's proxies see it.
@@ -162,7 +190,7 @@ proptest! {
         static BASE: std::sync::LazyLock<Spec> = std::sync::LazyLock::new(|| spec(r#"
 cluster("c"); namespace("x"); namespace("y"); mesh(mtls = "strict")
 for name, space in [("outer", None), ("near", "x"), ("far", "y"), ("api", "x")]:
-    service(name, namespace = space, run = container("a", publish = {"http": 81, "http-admin": 91}), ports = {"http": 80, "http-admin": 90})"#));
+    service(name, namespace = space, run = container("a"), ports = {"http": 81, "http-admin": 91}, virtual_ports = {80: "http", 90: "http-admin"})"#));
         let callers = ["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap());
         let ports = ["http", "http-admin"];
         let rules = rules.into_iter().map(|(caller, port, methods, paths)| json!({ "caller": callers[caller], "port": port.map(|port| ports[port]), "methods": methods, "paths": paths }));

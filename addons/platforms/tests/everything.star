@@ -6,9 +6,9 @@ image = "registry.example.com/app@sha256:" + "0" * 64
 
 service("web",
     run = container(image, ["--listen=$ICEFIELD_ADDRESS:$PORT_HTTP", "--node=$ICEFIELD_NODE", "$$(literal)"], user = "33:33",
-        publish = {"http": 80}, tmpfs = ["/cache"], mounts = {"/site": directory("app")}, credentials = secret("registry")),
+        tmpfs = ["/cache"], mounts = {"/site": directory("app")}, credentials = secret("registry")),
     replicas = auto(min = 2, max = 8, target = {"cpu": 0.7}, learn = False),
-    ports = {"http": dynamic(), "a-rather-long-name": dynamic()},
+    ports = {"http": 80, "a-rather-long-name": dynamic()},
     env = {"YES": "no", "OCTAL": "0o17", "CLOCK": "22:22", "LINES": " a\n\n#b\n", "DB": "$DB_HOST:$DB_PORT_SQL", "KEY": secret("key")},
     files = [file("/etc/web.conf", content = "plain\n"), file("/etc/key", content = secret("key"))],
     uses = ["db"],
@@ -38,6 +38,18 @@ service("tool", namespace = "batch", run = exec(["sh", "run"], package = directo
     files = [file("tool.conf", content = template("{{ service }} of {{ cluster }}"))])
 job("migrate", run = container(image, entrypoint = ["migrate"]), uses = ["web"], retries = 1, deadline = "5m", volumes = {"work": volume(), "backups": nfs("10.0.0.5", "/backups", shared = True)})
 job("report", namespace = "batch", run = container(image), schedule = cron("30 6 * * mon-fri", "Europe/Berlin"))
+
+# Nomad rejects sidecars and init steps.
+tasks = {} if var("platform", default = "kubernetes") == "nomad" else {
+    "init_steps": [task("fill", container(image, mounts = {"/work": scratch("work")}, tmpfs = ["/run"]), env = {"KEY": secret("key")})],
+    "sidecars": [task("proxy", container(image, ["$ICEFIELD_IP"], user = "101"))],
+}
+service("media",
+    run = container(image, user = "33", publish = {"http": 8443}, mounts = {"/work": scratch("work")}, tmpfs = ["/run"], hostname = "box",
+        extra_hosts = {"nas": "10.0.0.5"}, shm_size = "128MiB", sysctls = {"net.ipv4.tcp_syncookies": "1"}, cap_add = ["CHOWN"], **tasks),
+    ports = {"http": 8080}, virtual_ports = {80: "http"}, aliases = ["pictures"], memory_limit = "1GiB",
+    volumes = {"media": volume(shared = "media")} if tasks else {},
+)
 
 if var("custom", default = True):
     tls = var("tls", default = "secret")

@@ -8,6 +8,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tempfile::TempDir;
+
+/// The address of every host behind NAT, as in two homes with the same kind of router.
+const ADDRESS_BEHIND_NAT: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
+const ROUTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 1);
 
 /// Hosts on one bridge, numbered from 1. Each is a network namespace with an address of its own. They are removed when
 /// this value is dropped.
@@ -19,6 +24,10 @@ pub struct Hosts {
     /// The last number that was given to a host or an address. No number is used twice, because others may remember its
     /// earlier owner.
     last: u16,
+    /// The router of each host that is behind NAT.
+    routers: BTreeMap<u16, u16>,
+    /// Has each host's `/run/wireguard`.
+    sockets: TempDir,
 }
 
 impl Hosts {
@@ -29,7 +38,8 @@ impl Hosts {
     pub fn new(count: u16) -> io::Result<Self> {
         static CREATED: AtomicU32 = AtomicU32::new(0);
         let prefix = format!("icf{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
-        let mut hosts = Self { prefix, addresses: BTreeMap::new(), last: 0 };
+        let mut hosts =
+            Self { prefix, addresses: BTreeMap::new(), last: 0, routers: BTreeMap::new(), sockets: TempDir::new()? };
         ip(&["netns", "add", &hosts.name(0)])?;
         hosts.within(0, &["ip", "link", "add", "br0", "type", "bridge"])?;
         hosts.within(0, &["ip", "link", "set", "br0", "up"])?;
@@ -58,6 +68,38 @@ impl Hosts {
         Ok(host)
     }
 
+    /// Adds a host behind a router of its own, and returns the host's number. The router masquerades with random source ports, which
+    /// defeats hole punching, and forwards no inbound connection but SSH. Needs `nft`.
+    ///
+    /// # Errors
+    /// The kernel refuses it.
+    pub fn add_behind_nat(&mut self) -> io::Result<u16> {
+        let router = self.add()?;
+        let host = self.next_number();
+        self.routers.insert(host, router);
+        let name = self.name(host);
+        ip(&["netns", "add", &name])?;
+        let on_router = format!(
+            "ip link add lan up type veth peer name eth0 netns {name}
+            ip address add {ROUTER_ADDRESS}/24 dev lan
+            echo 1 > /proc/sys/net/ipv4/ip_forward
+            nft 'table ip router {{
+                chain inbound {{ type nat hook prerouting priority dstnat; iif eth0 tcp dport 22 dnat to {ADDRESS_BEHIND_NAT}; }}
+                chain outbound {{ type nat hook postrouting priority srcnat; oif eth0 masquerade fully-random; }}
+                chain input {{ type filter hook input priority filter; iif eth0 drop; }}
+            }}'"
+        );
+        self.within(router, &["sh", "-ec", &on_router])?;
+        let on_host = format!(
+            "ip link set lo up
+            ip link set eth0 up
+            ip address add {ADDRESS_BEHIND_NAT}/24 dev eth0
+            ip route add default via {ROUTER_ADDRESS}"
+        );
+        self.within(host, &["sh", "-ec", &on_host])?;
+        Ok(host)
+    }
+
     /// Adds a cable for a virtual machine and returns the machine's number. Its emulator is started with
     /// [`command(0)`](Self::command), beside the bridge, and uses the tap device `port` and the number.
     ///
@@ -72,10 +114,12 @@ impl Hosts {
 
     /// Removes a host. Its processes must have ended.
     pub fn remove(&mut self, host: u16) {
-        if self.addresses.remove(&host).is_some() {
-            // The namespace may be gone already.
-            let _ = ip(&["netns", "delete", &self.name(host)]);
+        if let Some(router) = self.routers.remove(&host) {
+            self.remove(router);
         }
+        self.addresses.remove(&host);
+        // The namespace may be gone already.
+        let _ = ip(&["netns", "delete", &self.name(host)]);
     }
 
     /// Returns the address that belongs to a number. This is the address of the host with that number, until the host
@@ -87,7 +131,15 @@ impl Hosts {
 
     /// Returns the present address of a host.
     pub fn address_of(&self, host: u16) -> Ipv4Addr {
+        if self.routers.contains_key(&host) {
+            return ADDRESS_BEHIND_NAT;
+        }
         Self::address(self.addresses.get(&host).copied().unwrap_or(host))
+    }
+
+    /// Returns the address that other hosts see: that of the host's NAT router, if it has one.
+    pub fn external_address_of(&self, host: u16) -> Ipv4Addr {
+        self.address_of(self.on_bridge(host))
     }
 
     /// Gives a host a new address that no host had before, and removes the old one.
@@ -106,13 +158,23 @@ impl Hosts {
     /// # Errors
     /// The kernel refuses it.
     pub fn set_plugged(&self, host: u16, plugged: bool) -> io::Result<()> {
-        self.within(0, &["ip", "link", "set", &port(host), if plugged { "up" } else { "down" }])
+        self.within(0, &["ip", "link", "set", &port(self.on_bridge(host)), if plugged { "up" } else { "down" }])
     }
 
     /// Returns a command that runs a program on a host. The program and its arguments must still be added.
     pub fn command(&self, host: u16) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name(host)]);
+        command
+    }
+
+    /// Like [`Self::command`], for an agent. The cgroups stay mounted, and the host has its own `/run/wireguard`, where `wireguard-go`
+    /// names its socket after the interface.
+    pub fn agent_command(&self, host: u16) -> Command {
+        const SCRIPT: &str = r#"mkdir -p "$0" /run/wireguard; mount --bind "$0" /run/wireguard; exec "$@""#;
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.namespace(host).display()));
+        command.args(["unshare", "--mount", "sh", "-ec", SCRIPT]).arg(self.sockets.path().join(host.to_string()));
         command
     }
 
@@ -166,6 +228,11 @@ impl Hosts {
             .try_for_each(|host| self.within(*host, &["nft", "add table inet cut; delete table inet cut"]))
     }
 
+    /// Returns the host whose cable connects `host` to the bridge.
+    fn on_bridge(&self, host: u16) -> u16 {
+        self.routers.get(&host).copied().unwrap_or(host)
+    }
+
     fn next_number(&mut self) -> u16 {
         self.last += 1;
         self.last
@@ -187,7 +254,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for host in self.addresses.keys().chain([&0]) {
+        for host in self.addresses.keys().chain(self.routers.keys()).chain([&0]) {
             // The namespace may be gone already.
             let _ = ip(&["netns", "delete", &self.name(*host)]);
         }

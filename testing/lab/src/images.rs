@@ -46,6 +46,18 @@ impl TestImage {
         self
     }
 
+    /// Adds a layer with a program of this machine and its shared libraries, under the same paths.
+    pub fn program(self, name: &str) -> Self {
+        let program = crate::require::program(name);
+        let libraries = Command::new("ldd").arg(&program).output().expect("cannot run ldd");
+        let libraries = String::from_utf8_lossy(&libraries.stdout);
+        let mut tar = Builder::new(Vec::new());
+        for path in libraries.split_whitespace().chain(program.to_str()).filter(|word| word.starts_with('/')) {
+            append(&mut tar, EntryType::Regular, &path[1..], &fs::read(path).expect("cannot read a program"), 0o755);
+        }
+        self.layer(tar.into_inner().expect("a tar in memory"))
+    }
+
     /// Adds a plain tar as the topmost layer, without checking it.
     pub fn layer(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.further_layers.push(bytes.into());

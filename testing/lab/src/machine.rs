@@ -10,8 +10,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::Hosts;
 
 /// The first process of a machine. It writes a new boot id to the file in its argument, and mounts that over the
-/// kernel's. Then it reaps processes whose parents have ended, which a shell does while it waits for another process.
-const INIT: &str = r#"cat /proc/sys/kernel/random/uuid > "$1" && mount --bind "$1" /proc/sys/kernel/random/boot_id && echo up &&
+/// kernel's. The sockets of `wireguard-go` have the same names on all machines, so it hides those of others. Then it
+/// reaps processes whose parents have ended, which a shell does while it waits for another process.
+const INIT: &str = r#"cat /proc/sys/kernel/random/uuid > "$1" && mount --bind "$1" /proc/sys/kernel/random/boot_id &&
+mkdir -p /run/wireguard && mount -t tmpfs tmpfs /run/wireguard && echo up &&
 exec >/dev/null && while :; do sleep 86400; done"#;
 
 /// The longest time that the start of a machine or a program may take.

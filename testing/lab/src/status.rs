@@ -14,6 +14,7 @@ pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: Rollou
         index: ReplicaIndex::new(index as u32),
         node: state.map(|_| "n".parse().unwrap()),
         state: state.unwrap_or(ReplicaState::Pending),
+        ip: None,
         pid: None,
         ports: Default::default(),
         revision: None,

@@ -147,6 +147,8 @@ impl Agent {
         let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.config)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
+            link: Default::default(),
+            network_error: None,
             clock: None,
             runaway_ppm: None,
             address: address.clone(),

@@ -292,7 +292,7 @@ impl Client {
         let step = match state.moves.get(&replica) {
             Some(running) => VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled },
             None => {
-                let owner = VolumeOwner { service: replica.service, index: Some(ReplicaIndex::new(0)) };
+                let owner = VolumeOwner { shared: false, service: replica.service, index: Some(ReplicaIndex::new(0)) };
                 VolumeStep::Move { owner, node: node_name(self.rng.below(self.nodes)) }
             }
         };

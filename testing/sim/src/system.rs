@@ -271,6 +271,7 @@ mod tests {
             cluster: declare::name("sim"),
             node: declare::name("n1"),
             address: String::new(),
+            network: None,
             system: "x86_64-linux".into(),
             base: None,
             nixos: Some(wanted),

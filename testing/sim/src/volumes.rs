@@ -37,7 +37,7 @@ impl Disk {
             let planned = plan.replicas[replica].volumes.get(key).filter(|planned| planned.preparation.is_none());
             planned.is_some_and(|planned| VolumeFault::of(planned, self.stored(planned.id).as_ref()).is_none())
         };
-        plan.sends.values().all(|send| send.replica != *replica)
+        plan.sends.values().all(|send| send.owner.replica().as_ref() != Some(replica))
             && plan.unit(replica).is_some_and(|planned| planned.unit.local_volumes().all(is_there))
     }
 
@@ -78,7 +78,7 @@ impl Disk {
             let Some(offer) = shared.offers.get(&(fetch.from.clone(), *id, fetch.epoch)) else { continue };
             let (content, since) = *self.copying.entry((*id, fetch.epoch)).or_insert((*offer, now));
             if now >= since + COPY {
-                let owner = VolumeOwner::of(&fetch.replica, false);
+                let owner = fetch.owner.clone();
                 self.volumes
                     .entry(*id)
                     .or_insert((VolumeMetadata::new(*id, fetch.epoch, owner, fetch.key.clone()), content));

@@ -87,7 +87,7 @@ fn the_script_imports_once_and_joins() {
     let first = run("Ubuntu");
     for call in [
         "wsl.exe --import icefield ",
-        "-LocalPorts 7701 7702 8080 20000-31999 -RemoteAddresses LocalSubnet",
+        "-LocalPorts 7701 7702 7705 8080 20000-31999 -RemoteAddresses LocalSubnet",
         "Start-ScheduledTask -TaskName Icefield icefield",
         "install --yes --name desk --server https://s:7700 --address 192.168.1.20 [ICEFIELD_JOIN_TOKEN secret]",
     ] {

@@ -168,6 +168,6 @@ fn kustomize_and_the_api_server_accept_every_object_kind() {
     let value = |name| variable(&web["spec"]["template"], name);
     assert_eq!(["YES", "OCTAL", "CLOCK", "LINES"].map(value), ["no", "0o17", "22:22", " a\n\n#b\n"]);
     wait_for("the server to take the pods", || {
-        ["web", "db", "agent", "tool", "migrate"].iter().all(|name| !lab.pods(name).is_empty())
+        ["web", "db", "agent", "tool", "migrate", "media"].iter().all(|name| !lab.pods(name).is_empty())
     });
 }

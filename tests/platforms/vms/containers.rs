@@ -1,4 +1,4 @@
-//! Containers in a VM with systemd, cgroup v2, crun and Podman's bridge network.
+//! Containers in a VM with systemd, cgroup v2 and crun.
 
 use icefield_lab::TestImage;
 
@@ -14,7 +14,8 @@ def program(name, script, **more):
     service(name, run = container(archive("image.tar"), ["sh", "-c", script], init = True), cpu = "500m", memory = "32MiB",
         update = rolling(healthy_for = "1s", deadline = "10m"), **more)
 program("web", "cd $$VOLUME_DATA; echo started >> index.html; sync; exec busybox httpd -f -p $$PORT_HTTP",
-    ports = {"http": 8080}, volumes = {"data": volume()}, health = http("/", port = "http", grace = "3m", timeout = "20s"))
+    ports = {"http": 8080}, public = ["http"], volumes = {"data": volume()},
+    health = http("/", port = "http", grace = "3m", timeout = "20s"))
 program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'",
     restart = restart(backoff = "1h", max_backoff = "1h"))
 "#;
@@ -57,8 +58,30 @@ fn run_as(user: &str) {
     cluster.environment.write("icefield.star", FILE.split_once("def ").unwrap().0);
     cluster.environment.ok(["apply", "--yes", "--no-wait"]);
     let left = "ls /var/lib/icefield/agent/replicas; find /sys/fs/cgroup -name 'libpod*'
-        iptables-save | grep 8080 || true; grep -ls '^conmon$' /proc/*/comm || true";
+        nft list ruleset | grep 8080 || true; ls /sys/class/net | grep ice-r || true
+        grep -ls '^conmon$' /proc/*/comm || true";
     guest.until("nothing is left", |guest| guest.shell(left).is_empty());
+}
+
+#[test]
+fn containers_talk_through_the_kernels_wireguard() {
+    let directory = tempfile::tempdir().unwrap();
+    let image = Image::create(directory.path());
+    let mut cluster = Cluster::start();
+    let [one, two] = ["one", "two"].map(|name| {
+        let guest = Guest::start(&mut cluster.hosts, &image, name);
+        cluster.join(&guest, name);
+        guest
+    });
+    let services = r#"node("two", cpu = 2, memory = "256MiB")
+program("web", "echo served > /tmp/index.html; exec httpd -f -h /tmp", require = {"node": "two"})
+program("client", "until wget -qO- http://web; do sleep 1; done; exec sleep 9999", require = {"node": "one"})"#;
+    TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
+    let (head, _) = FILE.split_once("program(\"web").unwrap();
+    cluster.environment.write("icefield.star", &format!("{head}{services}"));
+    cluster.environment.ok(["apply", "--yes", "--no-wait"]);
+    one.until("the client has its page", |_| cluster.environment.run(["logs", "client"]).stdout.contains("served"));
+    assert!(two.shell("cat /sys/class/net/ice-wg/uevent").contains("DEVTYPE=wireguard"));
 }
 
 #[test]

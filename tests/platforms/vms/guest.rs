@@ -57,7 +57,7 @@ impl Guest {
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         // With ASLR, the emulator would retranslate a binary each time it starts.
         command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
-            "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps net.ifnames=0 \
+            "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps no_timer_check net.ifnames=0 \
              systemd.hostname={name} ip={address}:::255.255.0.0::eth0:off"
         ));
         command.arg("-drive").arg(format!("id=disk,if=none,format=raw,file={}", self.disk.display()));

@@ -6,7 +6,8 @@ use std::process::Command;
 use super::{debian, run};
 
 /// The packages besides the essential ones. All tests have the same, because installing them takes minutes.
-const PACKAGES: &str = "kmod,systemd-sysv,udev,podman,crun,netavark,iptables,slirp4netns,uidmap,catatonit";
+const PACKAGES: &str =
+    "kmod,systemd-sysv,udev,podman,crun,netavark,nftables,conntrack,wireguard-tools,slirp4netns,uidmap,catatonit";
 
 /// A disk that was never booted, and its kernel.
 pub(crate) struct Image {

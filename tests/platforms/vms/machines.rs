@@ -14,8 +14,7 @@ use super::{debian, run};
 use crate::common::{Outcome, TestEnvironment, all_healthy, example, get, replicas};
 
 /// The packages that `docs/machines.md` names.
-const PACKAGES: &str =
-    "systemd-sysv,systemd-resolved,udev,dbus,linux-image-cloud-amd64,cloud-init,openssh-server,busybox";
+const PACKAGES: &str = "systemd-sysv,systemd-resolved,udev,dbus,linux-image-cloud-amd64,cloud-init,openssh-server,busybox,nftables,wireguard-tools,conntrack";
 /// The timeout for operations on emulated machines that share two CPUs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 

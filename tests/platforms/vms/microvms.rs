@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use icefield_lab::{TestImage, TestKernel, TestRegistry, write_busybox_root, write_script};
+use icefield_lab::{Hosts, TestImage, TestKernel, TestRegistry, write_busybox_root, write_script};
 use serde_json::Value;
 
 use crate::common::conformance::{COMMAND, Node, Subject, conform};
+use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, kill, replicas};
 
 /// The init of a guest with a system of its own. It runs the service's script, and passes the power button on to it.
@@ -42,15 +43,27 @@ fn use_kernel(environment: &mut TestEnvironment) {
 
 fn node(number: u8) -> Node {
     let mut node = Node::new(number);
+    node.open_tun();
     use_kernel(&mut node.cluster.environment);
     TestImage::busybox().write_archive(&node.cluster.environment.path("image.tar"));
     write_busybox_root(&node.cluster.environment.path("root"), INIT);
     node
 }
 
+/// Moves the test to a host with its own network, and returns a node there that routes to its guests.
+fn node_on_own_host(number: u8) -> (Node, Hosts) {
+    // The download needs the machine's network.
+    TestKernel::cloud(cache());
+    let hosts = Hosts::new(1).unwrap();
+    Hosts::enter(&hosts.namespace(1)).unwrap();
+    let mut node = node(number);
+    node.set_address(Hosts::address(1).to_string());
+    (node, hosts)
+}
+
 #[test]
 fn an_image_in_qemu_conforms() {
-    let mut node = node(51);
+    let (mut node, _hosts) = node_on_own_host(51);
     node.join(&[]);
     let run = format!("container(archive(\"image.tar\"), {COMMAND}, isolation = \"vm\")");
     conform(&mut node, &Subject { run: &run, memory: 160, reports_exit: true, has_limits: true });
@@ -81,7 +94,6 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
         super::run(Command::new("install").arg(built).arg(&stand_in));
         environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
     }
-    node.open_tun();
     node.join(&[]);
     let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
     conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
@@ -111,7 +123,7 @@ fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     node.says("missing", "cannot execute nope");
     let lines = |replica: &str| {
         let log = || node.cluster.environment.run(["logs", replica]).stdout;
-        crate::common::secure::wait_for("its output", || log().lines().count() >= 4);
+        wait_for("its output", || log().lines().count() >= 4);
         log().lines().map(str::to_owned).collect::<Vec<_>>()
     };
     let first = lines("twin/0");
@@ -123,6 +135,62 @@ fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     node.declare("");
     node.apply(&[]);
     node.wait_for_cleanup();
+}
+
+const TWINS: &str = r#"
+service("twin", replicas = 2, memory = "160MiB", update = rolling(deadline = "1h"), ports = {"http": 80}, drain = "0s",
+    run = container(archive("image.tar"), ["sh", "-c", "hostname > /index.html; exec httpd -f -h /"], isolation = "vm", snapshot = True))
+"#;
+
+#[test]
+fn rootless_clones_have_their_own_addresses_and_names() {
+    let mut node = node(56);
+    // The cache of kernels may be closed to other users.
+    for (variable, file) in [("ICEFIELD_GUEST_KERNEL", "kernel"), ("ICEFIELD_GUEST_INITRD", "initrd")] {
+        let path = node.cluster.environment.path(file);
+        node.cluster.environment.set(variable, path.to_str().unwrap());
+    }
+    node.run_as_nobody();
+    node.join(&[]);
+    node.declare(TWINS);
+    node.apply(&[]);
+    let first = node.healthy("twin");
+    let fetch = |host: &str| node.shell("twin", &format!("timeout 20 wget -qO- {host} || true"));
+    wait_for("the other guest", || fetch("twin-1") == "twin-1\n");
+    assert_eq!(fetch(&format!("{}:{}", node.address(), first["ports"]["http"])), "twin-0\n");
+    let address = node.shell("twin", "echo $ICEFIELD_IP");
+    assert_eq!(node.shell("twin", "hostname -i"), address);
+    assert!(node.shell("twin", "nslookup -type=a twin-0 127.0.0.11").contains(&address));
+    node.declare("");
+    node.apply(&[]);
+    node.wait_for_cleanup();
+}
+
+const BRIDGED: &str = r#"
+service("appliance", run = microvm(kernel = "kernel", initrd = "initrd", root = directory("root"), bridge = "br0"),
+    memory = "160MiB", update = rolling(deadline = "1h"),
+    env = {"SCRIPT": "ip address add 192.0.2.2/24 dev eth0; ip link set eth0 up; cp /sys/class/net/eth0/address /; exec httpd -f -h /"})
+"#;
+
+#[test]
+fn a_guest_joins_an_allowed_bridge_with_a_stable_mac_address() {
+    let (mut node, _hosts) = node_on_own_host(57);
+    let script = "ip link add br0 type bridge; ip address add 192.0.2.1/24 dev br0; ip link set br0 up";
+    super::run(Command::new("sh").args(["-ec", script]));
+    node.join(&["--allow-bridge", "br0"]);
+    node.declare(&BRIDGED.replace("br0", "br1"));
+    let refused = node.cluster.environment.run(["apply", "--yes", "--impure"]);
+    assert!(refused.code == Some(1) && refused.stdout.contains("--allow-bridge br1"), "{refused:#?}");
+    node.declare(BRIDGED);
+    node.apply(&[]);
+    let first = node.healthy("appliance");
+    wait_for("the guest agent", || node.cluster.environment.run(["exec", "appliance/0", "--", "true"]).code == Some(0));
+    let mac = node.shell("appliance", "cat /sys/class/net/eth0/address");
+    let is_on_bridge = || get("http://192.0.2.2:80/address").as_ref() == Some(&mac);
+    wait_for("the guest", is_on_bridge);
+    kill(&first["pid"]);
+    node.until("appliance", "healed", |replica| replica["state"] == "healthy" && replica["pid"] != first["pid"]);
+    wait_for("the same MAC address", is_on_bridge);
 }
 
 /// A stub of nixpkgs' `eval-config.nix`. Its system is a script from the store, and it only parses Icefield's module.
@@ -146,6 +214,7 @@ assert builtins.isFunction (builtins.elemAt modules 1);
 #[test]
 fn a_guest_from_nix_boots_from_the_read_only_store() {
     let mut node = Node::new(55);
+    node.open_tun();
     let environment = &mut node.cluster.environment;
     environment.use_own_store();
     environment.set("ICEFIELD_NO_KVM", "1");
@@ -180,11 +249,12 @@ fn the_mixed_example_serves_from_each_kind_and_heals_it() {
         let url = format!("http://{}:{}/", healed["nodes"][0]["address"].as_str().unwrap(), replica["ports"]["http"]);
         assert!(get(&url).unwrap().contains("Hello from Icefield"), "{replica}");
     }
-    // A guest finds other services by their names, and reaches the node's loopback address.
-    let port = &crate::common::service(&healed, "container")["replicas"][0]["ports"]["http"];
-    assert!(
-        environment.ok(["exec", "machine/0", "--", "wget", "-qO-", &format!("container:{port}")]).contains("Hello")
-    );
+    // A guest finds other services by their names.
+    let port = environment.ok(["exec", "container/0", "--", "sh", "-c", "printf %s $PORT_HTTP"]);
+    let fetch = format!("timeout 20 wget -qO- container:{port}");
+    wait_for("the container's page", || {
+        environment.run(["exec", "machine/0", "--", "sh", "-c", &fetch]).stdout.contains("Hello")
+    });
     cluster.stop();
 
     let python = environment.write("bin/python3", "");

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{RULES, calls, check_rules, declare, status};
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{get, kill, output, service};
+use crate::common::{get, kill, service};
 
 /// The host of the server and of this test.
 const OUTSIDER: u16 = 3;
@@ -19,9 +19,8 @@ fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&s
     let name = format!("n{node}");
     let address = Hosts::address(node).to_string();
     let own = cluster.environment.command();
-    // Unlike `ip netns exec`, this keeps the cgroups mounted.
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", hosts.namespace(node).display())).arg(own.get_program());
+    let mut command = hosts.agent_command(node);
+    command.arg(own.get_program());
     command.args([
         "agent",
         "--node",
@@ -192,7 +191,7 @@ allow("web", to = "api")
 "#;
 
 #[test]
-fn containers_on_a_bridge_are_identified_and_isolated() {
+fn containers_are_identified_and_isolated() {
     require::programs(&["podman", "/bin/busybox"]);
     let hosts = Hosts::new(OUTSIDER).expect("cannot create network namespaces");
     Hosts::enter(&hosts.namespace(OUTSIDER)).unwrap();
@@ -211,9 +210,4 @@ fn containers_on_a_bridge_are_identified_and_isolated() {
     wait_for("a refused call", || call("other/0", by_name).contains("no mesh rule allows"));
     let container = config(&cluster, "n1")["local"]["api"]["containers"][0].as_str().unwrap().to_owned();
     assert_eq!([container, Hosts::address(1).to_string()].map(|address| call("other/0", &address)), ["", ""]);
-
-    // A bridge would take the address of this new port, and the containers would not notice.
-    let script = "ip link add low address 00:00:00:00:00:01 master podman0 type veth; ip -brief link show podman0";
-    let bridge = output(hosts.command(1).args(["sh", "-ec", script]));
-    assert!(!bridge.contains("00:00:00:00:00:01"), "{bridge}");
 }

@@ -216,7 +216,7 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
 fn check_rejects_invalid_mesh_config() {
     let environment = TestEnvironment::new();
     for (more, expected) in [
-        (r#"allow("web", to = "api")"#, "api is not in the mesh"),
+        (r#"allow("web", to = "api", methods = ["GET"])"#, "api is not in the mesh"),
         (r#"mesh(); allow("wbe", to = "api")"#, "did you mean \"web\"?"),
         (r#"mesh(); allow("web", to = "aip")"#, "did you mean \"api\"?"),
         (r#"mesh(); allow("web", to = "api", port = "admin")"#, "api has no port \"admin\""),

@@ -29,7 +29,7 @@ fn nixos_containers_conform() {
 }
 
 const SHOP: &str = r#"
-service("shop", run = nixos([nix_file("shop.nix")], publish = {"http": 80}), ports = {"http": dynamic()}, drain = "0s",
+service("shop", run = nixos([nix_file("shop.nix")]), ports = {"http": 80}, drain = "0s",
     files = [file("key", content = secret("key"))], env = {"RELEASE": var("release", default = "1")},
     update = rolling(healthy_for = "100ms"))
 service("scratch", run = nixos([nix_file("script.nix")], ephemeral = True), update = rolling(healthy_for = "100ms"),

@@ -54,9 +54,9 @@ impl Fleet {
         let hosts = Hosts::new(Self::SERVER).expect("cannot create network namespaces");
         Hosts::enter(&hosts.namespace(Self::SERVER)).unwrap();
         let mut cluster = SecureCluster::start_at(Hosts::address(Self::SERVER));
-        let mut agent = Command::new("nsenter");
-        agent.arg(format!("--net={}", hosts.namespace(Self::NODE).display())).env("DATA", cluster.data("n1"));
-        agent.args(["unshare", "--mount", "sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);
+        let mut agent = hosts.agent_command(Self::NODE);
+        agent.env("DATA", cluster.data("n1"));
+        agent.args(["sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);
         agent.arg(cluster.environment.command().get_program()).args(["agent", "--node", "n1"]);
         agent.args(["--address", &Self::node().to_string(), "--server", &cluster.url("s1")]);
         agent.args(["--join", &cluster.token(&["auth", "join-token", "create"]), "--data"]).arg(cluster.data("n1"));

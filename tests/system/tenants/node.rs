@@ -57,10 +57,13 @@ fn a_tenant_cannot_publish_an_input_addressed_path() {
 #[test]
 fn a_restarted_container_is_reachable_on_a_node_without_shared_mounts() {
     let fleet = Fleet::start_after("", "while umount -l /run/netns; do :; done");
-    fleet.apply("shop", r#"boxed("web", ports = {"http": 8081}, drain = "0s")"#);
+    fleet.apply("shop", r#"boxed("web", ports = {"http": 8081}, public = ["http"], drain = "0s")"#);
     fleet.ok("shop", &["service", "restart", "web"]);
     fleet.exec("shop", "web", "busybox httpd -p 8081 >/dev/null 2>&1");
-    std::net::TcpStream::connect((Fleet::node(), 8081)).unwrap();
+    // The port proxy accepts any connection, so only a response proves something.
+    let url = format!("http://{}:8081/missing", Fleet::node());
+    let response = Command::new("curl").args(["--silent", "--noproxy", "*", &url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&response.stdout).contains("404 Not Found"), "{response:?}");
 }
 
 #[test]

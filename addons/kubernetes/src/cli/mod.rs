@@ -70,7 +70,7 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
             runtime()?.block_on(placement::rebalance(on, search_time, max_moves, intent))
         }
         Task::Compile(task) => compile::run(&task).map(|()| 0),
-        Task::Import(task) => import::run(&task).map(|()| 0),
+        Task::Import(task) => import::run(&task),
     }
 }
 

@@ -1,13 +1,17 @@
-//! Imports environment variables, and rewrites Service host names in them.
+//! Environment variables, the downward API, and `$(NAME)` references.
 
 use std::collections::BTreeMap;
 
+use icefield_compose::notes::Severity::{Blocking, Changed};
 use icefield_compose::starlark::{SourceList, enclose, quote};
 use icefield_compose::yaml::Yaml;
+use icefield_spec::{file_variable, is_env_name, is_shell_name};
 
-use super::network::main_container;
+use super::container::containers;
+use super::network::service_ports;
+use super::resources::{amount, limit, request};
 use super::workload::WorkloadReader;
-use super::{Imported, Project};
+use super::{fields, is_true, scalars};
 
 /// The maximum length of an expanded value, which is Linux's limit for `execve`.
 const MAX_VALUE_LEN: usize = 128 << 10;
@@ -20,224 +24,246 @@ pub(super) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
 
-fn is_variable(name: &str) -> bool {
-    let is_allowed = |own: char| own.is_ascii_alphanumeric() || own == '_';
-    name.starts_with(|first: char| !first.is_ascii_digit())
-        && name.chars().all(is_allowed)
-        && !name.starts_with("ICEFIELD_")
+/// Returns the keys and values of a ConfigMap or a Secret.
+pub(super) fn entries(object: &Yaml) -> BTreeMap<&str, &str> {
+    let all = ["data", "stringData"].into_iter().flat_map(|field| object.at(field).as_map());
+    all.map(|(key, value)| (key.as_str(), value.as_text())).collect()
 }
 
-impl Project<'_> {
-    /// Splits a string into literal segments and Service hostnames, each resolved to its workload.
-    ///
-    /// A bare name may be any word, so it counts only in a URL, before a port, or in a variable whose name says so.
-    pub(super) fn hosts<'t>(
-        &self,
-        text: &'t str,
-        namespace: &str,
-        variable: &str,
-    ) -> Vec<(&'t str, Option<&Imported<'_>>)> {
-        let is_host =
-            ["HOST", "ADDR", "SERVER", "ENDPOINT", "SEEDS"].iter().any(|word| variable.to_uppercase().contains(word));
-        let is_part = |own: char| own.is_ascii_alphanumeric() || "-._".contains(own);
-        let mut pieces = Vec::new();
-        let mut start = 0;
-        while let Some(first) = text[start..].chars().next() {
-            let end =
-                text[start..].find(|own| is_part(own) != is_part(first)).map_or(text.len(), |length| start + length);
-            let before = &text[..start];
-            let word = &text[start..end];
-            let after = &text[end..];
-            let has_port =
-                after.strip_prefix(':').is_some_and(|rest| rest.starts_with(|own: char| own.is_ascii_digit()));
-            let is_in_url =
-                before.ends_with('@') || before.ends_with("//") && (has_port || !after.starts_with([':', '@']));
-            let short = word.trim_end_matches('.').trim_end_matches(".cluster.local").trim_end_matches(".svc");
-            let service = match short.split_once('.') {
-                Some((name, namespace)) => Some((namespace, name)),
-                None => (has_port || is_in_url || is_host && !after.starts_with(':')).then_some((namespace, short)),
-            };
-            pieces.push((word, service.and_then(|key| self.services.get(&key)).map(|index| &self.workloads[*index])));
-            start = end;
-        }
-        pieces
-    }
-
-    /// True if another workload refers to this one by host name.
-    pub(super) fn is_called(&self, workload: &Imported<'_>) -> bool {
-        self.called.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
-    }
-
-    /// Finds the workloads referenced by environment variables, arguments and ConfigMaps.
-    pub(super) fn find_called(&mut self) {
-        let maps = self
-            .all("ConfigMap")
-            .flat_map(|map| map.yaml.at("data").as_map().iter().map(move |(key, value)| (map, key.as_str(), value)));
-        let containers = self.workloads.iter().flat_map(|own| {
-            let container = main_container(own.template);
-            let variables =
-                container.at("env").as_list().iter().map(|entry| (entry.at("name").as_text(), entry.at("value")));
-            let words =
-                ["command", "args"].into_iter().flat_map(|field| container.at(field).as_list()).map(|word| ("", word));
-            variables.chain(words).map(|(key, value)| (own.manifest, key, value))
-        });
-        let named =
-            maps.chain(containers).flat_map(|(owner, key, value)| self.hosts(value.as_text(), &owner.namespace, key));
-        self.called =
-            named.filter_map(|(_, own)| own.map(|own| (own.manifest.namespace.clone(), own.name.clone()))).collect();
-    }
+fn in_capitals(name: &str) -> String {
+    name.replace('-', "_").to_uppercase()
 }
 
 impl WorkloadReader<'_, '_> {
-    /// True if Icefield may set a variable of this name for a port, a volume or a file.
-    fn is_builtin_variable(&self, variable: &str) -> bool {
-        let is_for =
-            |prefix: &str, name: &str| variable == format!("{prefix}_{}", name.replace('-', "_").to_uppercase());
-        let mut mounts = self.container.at("volumeMounts").as_list().iter();
-        self.workload.exposure.ports.iter().any(|port| is_for("PORT", &port.name))
+    /// True if a container can have this variable. Icefield has its own for ports, volumes and files.
+    fn may_set(&mut self, variable: &str) -> bool {
+        let is_for = |prefix: &str, name: &str| variable.strip_prefix(prefix) == Some(&in_capitals(name));
+        let mut mounts = containers(self.workload.template).flat_map(|own| own.at("volumeMounts").as_list());
+        let is_reserved = variable.starts_with("ICEFIELD_")
+            || self.workload.exposure.ports.iter().any(|port| is_for("PORT_", &port.name))
             || mounts.any(|own| {
-                is_for("VOLUME", own.at("name").as_text())
-                    || variable == icefield_spec::file_variable(own.at("mountPath").as_text())
-            })
-    }
-
-    /// Converts a string without references. The names of Services become `${NAME_HOST}`.
-    fn rewrite_host_names(&mut self, text: &str, variable: &str) -> String {
-        let mut result = String::new();
-        for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {
-            let Some(workload) = workload else {
-                if piece.contains(".svc") {
-                    self.note(format!("host name {piece} will not resolve"));
-                }
-                result += &literal(piece);
-                continue;
-            };
-            let name = self.project.reference(workload, self.namespace());
-            let host = format!("{}_HOST", name.replace(['-', '/'], "_").to_uppercase());
-            // A user-defined variable shadows the built-in one, except in its own value.
-            let is_hidden = host != variable
-                && self.container.at("env").as_list().iter().any(|own| own.at("name").as_text() == host);
-            result += &if is_hidden { workload.name.clone() } else { format!("${{{host}}}") };
-            self.uses.push(name);
+                is_for("VOLUME_", own.at("name").as_text()) || variable == file_variable(own.at("mountPath").as_text())
+            });
+        if is_reserved {
+            self.note(Changed, format!("skipped variable {variable}: Icefield reserves this name"));
+        } else if !is_env_name(variable) {
+            self.note(Changed, format!("skipped variable {variable:?}: invalid name"));
         }
-        result
+        !is_reserved && is_env_name(variable)
     }
 
-    /// Converts a value or an argument, in which `$(NAME)` refers to an earlier variable.
-    pub(super) fn value(&mut self, text: &str, variable: &str, known: &KnownVariables, is_argument: bool) -> String {
+    /// Converts a list of arguments to string literals.
+    pub(super) fn arguments(&mut self, words: &Yaml, known: &KnownVariables) -> Vec<String> {
+        words.as_list().iter().map(|word| quote(&self.expand(word.as_text(), None, known))).collect()
+    }
+
+    /// Converts the value of `variable`, or else an argument. In both, `$(NAME)` refers to an earlier variable.
+    fn expand(&mut self, text: &str, variable: Option<&str>, known: &KnownVariables) -> String {
         let mut result = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$')
             && result.len() < MAX_VALUE_LEN
         {
-            result += &self.rewrite_host_names(before, variable);
+            result += before;
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
-            let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
-                Some((name, None, after)) if is_argument => {
-                    self.note(format!(
-                        "arguments cannot contain the secret in {name}; it is now expanded ONLY BY A SHELL"
-                    ));
-                    (format!("$${{{name}}}"), after)
-                }
-                Some((name, _, after)) if is_argument => (format!("${{{name}}}"), after),
-                Some((_, Some(value), after)) => (value.clone(), after),
-                Some((name, None, after)) => {
-                    self.note(format!(
-                        "{variable} cannot embed the secret in {name}; store the whole value as a secret"
-                    ));
-                    (format!("$$({name})"), after)
-                }
-                None => ("$$".into(), after.strip_prefix('$').unwrap_or(after)),
+            let Some((name, tail)) = reference.filter(|(name, _)| known.contains_key(*name)) else {
+                result += "$$";
+                rest = after.strip_prefix('$').unwrap_or(after);
+                continue;
             };
-            result += &replacement;
-            rest = after;
+            match (&known[name], variable) {
+                (Some(_), None) if is_shell_name(name) => result += &format!("${{{name}}}"),
+                (Some(value), _) => result += value,
+                (None, None) => {
+                    self.note(
+                        Blocking,
+                        format!("arguments cannot contain the secret in {name}; only a shell expands it now"),
+                    );
+                    result += &literal(&format!("${{{name}}}"));
+                }
+                (None, Some(variable)) => {
+                    self.note(
+                        Blocking,
+                        format!("{variable} cannot embed the secret in {name}; store the whole value as a secret"),
+                    );
+                    result += &literal(&format!("$({name})"));
+                }
+            }
+            rest = tail;
         }
-        result + &self.rewrite_host_names(rest, variable)
+        result + &literal(rest)
     }
 
-    /// Adds the argument `env`. A ConfigMap that is used as a whole becomes a constant, which services share.
-    pub(super) fn environment(&mut self, rest: &mut SourceList) -> KnownVariables {
+    /// Adds the argument `env` for a container.
+    pub(super) fn environment(&mut self, container: &Yaml, arguments: &mut SourceList) -> KnownVariables {
         let mut known = KnownVariables::new();
         let mut parts = Vec::new();
+        for source in container.at("envFrom").as_list() {
+            parts.extend(self.whole_object(source, &mut known));
+        }
         let mut own = Vec::new();
-        let namespace = self.namespace();
-        for source in self.container.at("envFrom").as_list() {
-            let prefix = source.at("prefix").as_text();
-            let is_secret = source.get("secretRef").is_some();
-            let (kind, field) =
-                if is_secret { ("Secret", "secretRef.name") } else { ("ConfigMap", "configMapRef.name") };
-            let name = source.at(field).as_text();
-            let Some(object) = self.project.find(kind, namespace, name) else {
-                self.note(format!("skipped variables from {kind} {name}: not found in the input"));
-                continue;
-            };
-            let mut entries = SourceList::default();
-            for (key, value) in ["data", "stringData"].into_iter().flat_map(|field| object.at(field).as_map()) {
-                let variable = format!("{prefix}{key}");
-                if is_variable(&variable) && !self.is_builtin_variable(&variable) {
-                    let text = (!is_secret).then(|| self.rewrite_host_names(value.as_text(), &variable));
-                    entries.entry(
-                        &variable,
-                        text.as_deref()
-                            .map_or_else(|| self.project.secret(self.shared, Some(namespace), name, key), quote),
-                    );
-                    known.insert(variable, text);
-                }
-            }
-            let source = enclose("{", &entries.0, "}");
-            parts.push(self.shared.constant(format!("{namespace} {name} {source}"), name, || source));
+        for (name, value) in self.service_links(container) {
+            known.entry(name).or_insert_with_key(|name| {
+                own.push((name.clone(), quote(&value)));
+                Some(value)
+            });
         }
-        for entry in self.container.at("env").as_list() {
+        for entry in container.at("env").as_list() {
+            self.report(&fields::VARIABLE, entry);
             let name = entry.at("name").as_text();
-            let converted = if is_variable(name) && !self.is_builtin_variable(name) {
-                self.variable(name, entry, &known)
-            } else {
-                None
-            };
-            let Some((source, text)) = converted else {
-                // Icefield sets its own variables anyway.
-                if !name.starts_with("ICEFIELD_") {
-                    self.note(format!("skipped variable {name}"));
-                }
-                continue;
-            };
-            own.retain(|(earlier, _)| *earlier != name);
-            // Icefield gives it this variable anyway.
-            if text != Some(format!("${{{name}}}")) {
-                own.push((name, source));
+            if self.may_set(name)
+                && let Some(source) = self.variable(container, entry, &mut known)
+            {
+                own.retain(|(earlier, _)| earlier != name);
+                own.push((name.to_owned(), source));
             }
-            known.insert(name.to_owned(), text);
         }
-        let entries: Vec<String> = own.iter().map(|(name, source)| format!("{}: {source}", quote(name))).collect();
-        parts.extend((!entries.is_empty()).then(|| enclose("{", &entries, "}")));
+        if !own.is_empty() {
+            let entries: Vec<String> = own.iter().map(|(name, source)| format!("{}: {source}", quote(name))).collect();
+            parts.push(enclose("{", &entries, "}"));
+        }
         if !parts.is_empty() {
-            rest.set("env", parts.join(" | "));
+            arguments.set("env", parts.join(" | "));
         }
         known
     }
 
-    /// Returns a variable's Starlark expression and, unless it is a secret, its value.
-    fn variable(&mut self, name: &str, entry: &Yaml, known: &KnownVariables) -> Option<(String, Option<String>)> {
-        let from = entry.at("valueFrom");
-        let named = |field: &str| from.get(field).map(|own| (own.at("name").as_text(), own.at("key").as_text()));
-        if let Some((secret, key)) = named("secretKeyRef") {
-            return Some((self.project.secret(self.shared, Some(self.namespace()), secret, key), None));
+    /// Returns those of Kubernetes' variables for the Services of a namespace that a container mentions.
+    fn service_links(&mut self, container: &Yaml) -> Vec<(String, String)> {
+        let mut links = Vec::new();
+        if self.pod.at("enableServiceLinks").as_text() == "false" || self.project.services.is_empty() {
+            return links;
         }
-        let text = match (named("configMapKeyRef"), from.at("fieldRef.fieldPath").as_text()) {
-            (Some((map, key)), _) => self.rewrite_host_names(
-                self.project.find("ConfigMap", self.namespace(), map)?.at("data").get(key)?.as_text(),
-                name,
-            ),
-            (_, "metadata.name") => "${ICEFIELD_SERVICE}-${ICEFIELD_INDEX}".into(),
-            (_, "metadata.namespace") => literal(self.namespace()),
-            (_, "spec.nodeName") => "${ICEFIELD_NODE}".into(),
-            (_, "status.podIP" | "status.hostIP") => {
-                self.note(format!("{name} is the listen address, which is not routable unless network = \"host\""));
-                "${ICEFIELD_ADDRESS}".into()
-            }
-            _ if from.as_map().is_empty() => self.value(entry.at("value").as_text(), name, known, false),
-            _ => return None,
+        self.shared.notes.add(
+            Changed,
+            "",
+            "variables like NAME_SERVICE_HOST are only set if a container's manifest mentions them",
+        );
+        for service in self.project.all("Service").filter(|service| service.namespace == self.namespace()) {
+            let prefix = in_capitals(&service.name);
+            let port = service_ports(service).first().map(|port| literal(port.at("port").as_text()));
+            links.push((format!("{prefix}_SERVICE_HOST"), literal(&service.name)));
+            links.extend(port.map(|port| (format!("{prefix}_SERVICE_PORT"), port)));
+        }
+        let mut texts = scalars(container);
+        texts.retain(|text| text.contains("_SERVICE_"));
+        links.retain(|(name, _)| texts.iter().any(|text| text.contains(name.as_str())));
+        links
+    }
+
+    /// Reports a missing object or key. The pod would not start without it, unless `reference` is optional.
+    pub(super) fn report_missing(&mut self, reference: &Yaml, what: &str) {
+        let severity = if is_true(reference.at("optional")) { Changed } else { Blocking };
+        self.note(severity, format!("skipped {what}: not found in the input"));
+    }
+
+    /// Returns the name of a constant with the variables of an entry of `envFrom`. Services share it.
+    fn whole_object(&mut self, source: &Yaml, known: &mut KnownVariables) -> Option<String> {
+        let namespace = self.namespace();
+        let is_secret = source.get("secretRef").is_some();
+        let kind = if is_secret { "Secret" } else { "ConfigMap" };
+        let reference = source.get("secretRef").unwrap_or(source.at("configMapRef"));
+        let name = reference.at("name").as_text();
+        let Some(object) = self.project.find(kind, namespace, name) else {
+            self.report_missing(reference, &format!("the variables of {kind} {name}"));
+            return None;
         };
-        Some((quote(&text), Some(text)))
+        let mut variables = SourceList::default();
+        for (key, value) in entries(object) {
+            let variable = format!("{}{key}", source.at("prefix").as_text());
+            if !self.may_set(&variable) {
+                continue;
+            }
+            if is_secret {
+                variables.entry(&variable, self.project.secret(self.shared, Some(namespace), name, key));
+                known.insert(variable, None);
+            } else {
+                variables.entry(&variable, quote(&literal(value)));
+                known.insert(variable, Some(literal(value)));
+            }
+        }
+        let source = enclose("{", &variables.0, "}");
+        Some(self.shared.constant(format!("{namespace} {name} {source}"), name, || source))
+    }
+
+    /// Returns a variable's Starlark expression, and adds its value to `known`.
+    fn variable(&mut self, container: &Yaml, entry: &Yaml, known: &mut KnownVariables) -> Option<String> {
+        let name = entry.at("name").as_text();
+        let from = entry.at("valueFrom");
+        let text = if let Some(reference) = from.get("secretKeyRef").or(from.get("configMapKeyRef")) {
+            let kind = if from.get("secretKeyRef").is_some() { "Secret" } else { "ConfigMap" };
+            let [object, key] = ["name", "key"].map(|field| reference.at(field).as_text());
+            let value =
+                self.project.find(kind, self.namespace(), object).and_then(|object| entries(object).remove(key));
+            if kind == "Secret" && (value.is_some() || !is_true(reference.at("optional"))) {
+                known.insert(name.to_owned(), None);
+                return Some(self.project.secret(self.shared, Some(self.namespace()), object, key));
+            }
+            if value.is_none() {
+                self.report_missing(reference, &format!("variable {name}, from {key} of {kind} {object}"));
+            }
+            literal(value?)
+        } else if from.as_map().is_empty() {
+            self.expand(entry.at("value").as_text(), Some(name), known)
+        } else {
+            self.downward_variable(name, container, from)?
+        };
+        let source = quote(&text);
+        known.insert(name.to_owned(), Some(text));
+        Some(source)
+    }
+
+    fn downward_variable(&mut self, name: &str, container: &Yaml, from: &Yaml) -> Option<String> {
+        let text = match from.at("fieldRef.fieldPath").as_text() {
+            "metadata.name" | "metadata.labels['statefulset.kubernetes.io/pod-name']" => {
+                "${ICEFIELD_SERVICE}-${ICEFIELD_INDEX}"
+            }
+            "metadata.labels['apps.kubernetes.io/pod-index']" => "${ICEFIELD_INDEX}",
+            "spec.nodeName" => "${ICEFIELD_NODE}",
+            "status.podIP" | "status.podIPs" => "${ICEFIELD_IP}",
+            "status.hostIP" | "status.hostIPs" if is_true(self.pod.at("hostNetwork")) => "${ICEFIELD_IP}",
+            "status.hostIP" | "status.hostIPs" => {
+                self.note(
+                    Changed,
+                    format!("{name} is a name for the node that only this replica can use, not an address"),
+                );
+                "host.containers.internal"
+            }
+            "metadata.uid" => {
+                self.note(Changed, format!("{name} identifies the replica and its revision, but is not a UUID"));
+                "${ICEFIELD_SERVICE}-${ICEFIELD_INDEX}-${ICEFIELD_REVISION}"
+            }
+            _ => {
+                let value = self.constant_field(container, from);
+                if value.is_none() {
+                    self.note(Changed, format!("skipped variable {name}: only Kubernetes knows its value"));
+                }
+                return value.as_deref().map(literal);
+            }
+        };
+        Some(text.to_owned())
+    }
+
+    /// Returns the value of a `fieldRef` or `resourceFieldRef`, if the manifest determines it.
+    pub(super) fn constant_field(&self, container: &Yaml, from: &Yaml) -> Option<String> {
+        if let Some(reference) = from.get("resourceFieldRef") {
+            let named =
+                containers(self.workload.template).find(|own| reference.get("containerName") == Some(own.at("name")));
+            let container = named.unwrap_or(container);
+            let (bound, resource) = reference.at("resource").as_text().split_once('.')?;
+            let value =
+                if bound == "limits" { limit(container, resource)? } else { request(container, resource).unwrap_or(0) };
+            let divisor = amount(resource, reference.at("divisor").as_text()).or(amount(resource, "1"))?;
+            return Some(value.div_ceil(divisor).to_string());
+        }
+        let value = match from.at("fieldRef.fieldPath").as_text() {
+            "metadata.namespace" => self.namespace(),
+            "spec.serviceAccountName" => self.service_account(),
+            path => {
+                let (map, key) = path.strip_suffix("']")?.split_once("['")?;
+                self.workload.template.at(map).get(key)?.as_text()
+            }
+        };
+        Some(value.to_owned())
     }
 }

@@ -1,11 +1,26 @@
-//! Ingresses and HTTPRoutes as one gateway.
+//! Ingresses, HTTPRoutes, and Services of the types NodePort and LoadBalancer as one gateway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use icefield_compose::notes::Notes;
+use icefield_compose::notes::Severity::{Blocking, Changed, Info};
 use icefield_compose::starlark::{SourceList, enclose, indented, quote, unique_name};
 use icefield_compose::yaml::Yaml;
 
-use super::{Imported, Manifest, Project, SharedParts, number};
+use super::network::{port_number, service_ports, target_of};
+use super::{Manifest, Project, SharedParts, number, scalars};
+
+/// The first port for Services without a `nodePort`. It is in Kubernetes' range for them, and above Icefield's dynamic ports.
+const FIRST_NODE_PORT: u16 = 32_000;
+
+/// The gateway of a project.
+pub(super) struct ImportedGateway {
+    pub(super) name: String,
+    /// The call of `gateway()`; empty if nothing is exposed.
+    pub(super) source: String,
+    /// The indices of the workloads that it calls.
+    pub(super) backends: BTreeSet<usize>,
+}
 
 /// A path of an Ingress, or a match of an HTTPRoute.
 struct RouteRule<'a> {
@@ -76,57 +91,159 @@ impl<'a> Project<'a> {
         all
     }
 
-    /// Finds the workloads that are route backends.
-    pub(super) fn find_routed(&mut self) {
-        let rules = self.route_rules();
-        let services = rules
-            .iter()
-            .flat_map(|rule| rule.backends.iter().map(|(name, ..)| (rule.origin.namespace.as_str(), *name)));
-        let workloads = services.filter_map(|key| self.services.get(&key)).map(|index| &self.workloads[*index]);
-        self.routed = workloads.map(|own| (own.manifest.namespace.clone(), own.name.clone())).collect();
-    }
-
-    /// True if a workload is a route backend.
-    pub(super) fn is_routed(&self, workload: &Imported<'_>) -> bool {
-        self.routed.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
-    }
-
-    /// Returns the Starlark expression for a route's `to`.
-    fn target(&self, rule: &RouteRule<'_>) -> Option<String> {
+    /// Returns the Starlark expression for a route's `to`, and adds its workloads to `backends`.
+    fn target(&self, rule: &RouteRule<'_>, backends: &mut BTreeSet<usize>) -> Option<String> {
+        let namespace = &rule.origin.namespace;
         let mut targets = BTreeMap::new();
         for (service, port, weight) in rule.backends.iter().filter(|(.., weight)| *weight > 0) {
-            let workload = &self.workloads[*self.services.get(&(rule.origin.namespace.as_str(), *service))?];
-            let ports = &workload.exposure.ports;
-            let port = ports.iter().find(|own| own.aliases.iter().any(|alias| alias == port))?;
-            let suffix =
-                if ports.len() == 1 || port.name == "http" { String::new() } else { format!(":{}", port.name) };
-            targets.insert(quote(&(self.reference(workload, "") + &suffix)), (*weight).min(1000));
+            let mut ports = self.find("Service", namespace, service)?.at("spec.ports").as_list().iter();
+            let port = ports.find(|own| own.at("name").as_text() == *port || own.at("port").as_text() == *port)?;
+            let behind = self.behind(namespace, service);
+            let replicas = |index: &usize| {
+                u64::from(number(self.workloads[*index].manifest.yaml.at("spec.replicas")).unwrap_or(1))
+            };
+            let total: u64 = behind.iter().map(replicas).sum();
+            // A Service balances over pods, so its workloads split its weight by their replicas.
+            let weight = u64::from(if rule.backends.len() == 1 { 100 } else { *weight });
+            for index in behind.iter().filter(|index| replicas(index) > 0 || total == 0) {
+                let workload = &self.workloads[*index];
+                let Some(port) = workload.exposure.port(target_of(port)) else { continue };
+                let suffix = if workload.exposure.ports.len() == 1 { String::new() } else { format!(":{}", port.name) };
+                let share = weight * replicas(index) / total.max(1);
+                targets.insert(quote(&(self.reference(workload, "") + &suffix)), share.clamp(1, 1000));
+                backends.insert(*index);
+            }
         }
-        match targets.len() {
-            0 | 1 => targets.into_keys().next(),
-            _ => Some(enclose(
-                "{",
-                &targets.iter().map(|(name, weight)| format!("{name}: {weight}")).collect::<Vec<_>>(),
-                "}",
-            )),
+        if targets.len() <= 1 {
+            return targets.into_keys().next();
         }
+        let entries: Vec<_> = targets.iter().map(|(name, weight)| format!("{name}: {weight}")).collect();
+        Some(enclose("{", &entries, "}"))
     }
 
-    /// Returns the call of `gateway()` with its notes, if there are routes.
-    pub(super) fn gateway(&self, shared: &mut SharedParts) -> Option<(String, Vec<String>)> {
+    pub(super) fn gateway(&self, shared: &mut SharedParts) -> ImportedGateway {
+        let is_taken = |name: &str| {
+            self.workloads.iter().any(|own| own.name == name) || self.all("Service").any(|own| own.name == name)
+        };
+        let name = unique_name("public", is_taken);
+        let mut backends = BTreeSet::new();
+        let mut routes = self.http_routes(&mut backends, &mut shared.notes);
+        let host_ports = self.workloads.iter().flat_map(|own| &own.exposure.ports).filter_map(|port| port.host_port);
+        let mut taken: BTreeSet<_> = host_ports.flat_map(|port| [(port, "tcp"), (port, "udp")]).collect();
+        let mut arguments = SourceList::default();
+        if !routes.is_empty() {
+            let mut ports = vec![80];
+            if let Some(tls) = self.tls(shared) {
+                arguments.set("tls", tls);
+                ports.push(443);
+            }
+            for port in ports {
+                if taken.insert((port, "tcp")) {
+                    shared.notes.add(
+                        Info,
+                        "gateway",
+                        format!("listens on port {port} of every node; select nodes with `on`"),
+                    );
+                } else {
+                    shared.notes.add(
+                        Blocking,
+                        "gateway",
+                        format!("a workload also takes port {port} of its node; move one of them"),
+                    );
+                }
+            }
+        }
+        for service in self.all("Service") {
+            routes.extend(self.stream_routes(service, &mut taken, &mut backends, &mut shared.notes));
+        }
+        arguments.set("routes", format!("[\n{}]", indented(&routes)));
+        let source = if routes.is_empty() {
+            String::new()
+        } else {
+            format!("\ngateway({},\n{})\n", quote(&name), indented(&arguments.0))
+        };
+        ImportedGateway { name, source, backends }
+    }
+
+    /// Returns the routes for a Service that is reachable from outside. Unlike `publish`, they are on every node, and let several
+    /// replicas share one. `taken` has the numbers and protocols that are in use on the nodes.
+    fn stream_routes(
+        &self,
+        service: &Manifest,
+        taken: &mut BTreeSet<(u16, &str)>,
+        backends: &mut BTreeSet<usize>,
+        notes: &mut Notes,
+    ) -> Vec<String> {
+        let subject = service.subject();
+        let spec = service.yaml.at("spec");
+        let is_balancer = spec.at("type").as_text() == "LoadBalancer" || !spec.at("externalIPs").as_list().is_empty();
+        let is_internal = |(key, value): &(String, Yaml)| {
+            key.contains("internal") && value.as_text() != "false" || value.as_text().eq_ignore_ascii_case("internal")
+        };
         let mut routes = Vec::new();
-        let mut notes = Vec::new();
+        if is_balancer && service.yaml.at("metadata.annotations").as_map().iter().any(is_internal) {
+            notes.add(
+                Blocking,
+                &subject,
+                "an internal load balancer is not exposed; add a route() with allow for its clients",
+            );
+            return routes;
+        }
+        if !is_balancer && spec.at("type").as_text() != "NodePort" {
+            return routes;
+        }
+        let clients: Vec<_> = scalars(spec.at("loadBalancerSourceRanges")).into_iter().map(quote).collect();
+        let reserved: BTreeSet<_> =
+            self.all("Service").flat_map(service_ports).filter_map(|port| port_number(port.at("nodePort"))).collect();
+        for port in service_ports(service) {
+            let protocol = if port.at("protocol").as_text() == "UDP" { "udp" } else { "tcp" };
+            let own = port.at("port").as_text();
+            let wanted = [port_number(port.at("port")).filter(|_| is_balancer), port_number(port.at("nodePort"))];
+            let free = (FIRST_NODE_PORT..=u16::MAX).filter(|number| !reserved.contains(number));
+            let Some(number) =
+                wanted.into_iter().flatten().chain(free).find(|number| taken.insert((*number, protocol)))
+            else {
+                continue;
+            };
+            let backend = (service.name.as_str(), port.get("name").map_or(own, Yaml::as_text), 1);
+            let rule = RouteRule { origin: service, pattern: format!("{number}/{protocol}"), backends: vec![backend] };
+            let Some(to) = self.target(&rule, backends) else { continue };
+            let mut arguments = SourceList(vec![quote(&rule.pattern)]);
+            arguments.set("to", to);
+            arguments.group("allow", "[", &clients, "]");
+            routes.push(enclose("route(", &arguments.0, ")"));
+            let severity = if is_balancer { Changed } else { Info };
+            notes.add(
+                severity,
+                &subject,
+                format!("port {own} is open at {} of every node, through the gateway", rule.pattern),
+            );
+        }
+        routes
+    }
+
+    fn http_routes(&self, backends: &mut BTreeSet<usize>, notes: &mut Notes) -> Vec<String> {
+        let mut routes = Vec::new();
         let mut patterns = BTreeSet::new();
         for rule in self.route_rules() {
             let pattern = &rule.pattern;
-            let is_plain = !rule.pattern.contains(['(', '|', '[', '$', '^']);
-            match self.target(&rule) {
-                Some(to) if is_plain && patterns.insert(pattern.clone()) => {
-                    routes.push(format!("route({}, to = {to})", quote(pattern)))
-                }
-                Some(_) if is_plain => notes.push(format!("skipped duplicate route for {pattern}")),
-                Some(_) => notes.push(format!("skipped route {pattern}: regular expressions are not supported")),
-                None => notes.push(format!("skipped route {pattern}: its backend is not an imported workload")),
+            let subject = rule.origin.subject();
+            if pattern.contains(['(', '|', '[', '$', '^']) {
+                notes.add(
+                    Blocking,
+                    &subject,
+                    format!("skipped route {pattern}: regular expressions are not supported"),
+                );
+            } else if !patterns.insert(pattern.clone()) {
+                notes.add(Changed, &subject, format!("skipped duplicate route for {pattern}"));
+            } else if let Some(to) = self.target(&rule, backends) {
+                routes.push(format!("route({}, to = {to})", quote(pattern)));
+            } else {
+                notes.add(
+                    Blocking,
+                    &subject,
+                    format!("skipped route {pattern}: its backend is not an imported workload"),
+                );
             }
         }
         for origin in self.all("Ingress").chain(self.all("HTTPRoute")) {
@@ -139,32 +256,25 @@ impl<'a> Project<'a> {
             let is_setting = |key: &&str| key.contains("ingress.") && !key.ends_with("ingress.class");
             let settings: Vec<&str> =
                 annotations.filter(is_setting).chain(filters).chain(matches.filter(|key| *key != "path")).collect();
-            if !settings.is_empty() {
-                notes.push(format!(
-                    "SKIPPED these settings of {} (see `icefield docs route`): {}",
-                    origin.name,
-                    settings.join(", ")
-                ));
+            for setting in settings {
+                // Without these, a route is open to all, or its backend gets requests that it does not understand.
+                let is_essential = ["auth", "source-range", "rewrite", "backend-protocol"]
+                    .iter()
+                    .any(|word| setting.to_lowercase().contains(word));
+                let severity = if is_essential { Blocking } else { Changed };
+                notes.add(severity, &origin.subject(), format!("{setting} is ignored; see `icefield docs route`"));
             }
         }
-        if routes.is_empty() {
-            return (!notes.is_empty()).then(|| (String::new(), notes));
-        }
-        let mut arguments = SourceList::default();
-        arguments.set("routes", format!("[\n{}]", indented(&routes)));
-        self.tls(shared, &mut notes).into_iter().for_each(|tls| arguments.set("tls", tls));
-        notes.push("listens on port 80 of every node; select nodes with `on`".into());
-        let name = unique_name("public", |name| self.workloads.iter().any(|own| own.name == name));
-        Some((format!("gateway({},\n{})", quote(&name), indented(&arguments.0)), notes))
+        routes
     }
 
-    fn tls(&self, shared: &mut SharedParts, notes: &mut Vec<String>) -> Option<String> {
+    fn tls(&self, shared: &mut SharedParts) -> Option<String> {
         let mut origins = self.all("Ingress").chain(self.all("Gateway"));
         let is_ordered = |own: &Manifest| {
             own.yaml.at("metadata.annotations").as_map().iter().any(|(key, _)| key.starts_with("cert-manager.io/"))
         };
         if origins.clone().any(is_ordered) {
-            notes.push("fill in your contact email for Let's Encrypt".into());
+            shared.notes.add(Blocking, "gateway", "fill in your contact email for Let's Encrypt in acme()");
             return Some("acme(\"ops@example.com\")".into());
         }
         let names = origins.by_ref().flat_map(|own| {

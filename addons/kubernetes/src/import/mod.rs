@@ -1,13 +1,21 @@
 //! Converts Kubernetes objects to Starlark: manifests, Helm output, or objects from a live cluster.
 //!
-//! A workload becomes a service with the name of its Service, so that others still find it. ConfigMaps become variables and
-//! files, and Ingresses and HTTPRoutes one gateway. The values of Secrets are never written.
+//! A workload becomes a service or job, with the DNS names of its Services as aliases. ConfigMaps become variables and files,
+//! NetworkPolicies calls of `allow()`, and all that is exposed one gateway. The values of Secrets are never written. `fields.rs` lists
+//! the fields that are not translated.
 
+mod container;
+mod controller;
 mod environment;
+mod fields;
+mod files;
 mod gateway;
 mod health;
+mod input;
 mod network;
 mod placement;
+mod policy;
+mod resources;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -16,16 +24,16 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield::platform::MAX_INPUT_SIZE;
-use icefield_compose::starlark::{SourceList, comment, enclose, one_line, quote, unique_name, valid_name};
+use icefield_compose::notes::Notes;
+use icefield_compose::notes::Severity::{Blocking, Changed, Info};
+use icefield_compose::starlark::{SourceList, enclose, quote, unique_name, valid_name};
 use icefield_compose::yaml::Yaml;
 use icefield_spec::{Bytes, Revision};
 
+use self::input::Manifest;
 use self::network::Exposure;
 use self::workload::WorkloadReader;
 use crate::manifests::quantity::{parse_cpu, parse_integer};
-
-/// The maximum number of objects, since matching related objects is quadratic.
-const MAX_OBJECTS: usize = 5_000;
 
 /// The kinds that are read from a running cluster.
 pub const LIVE_KINDS: [&str; 16] = [
@@ -48,7 +56,8 @@ pub const LIVE_KINDS: [&str; 16] = [
 ];
 
 /// The kinds that run pods, each with the path of its template.
-const WORKLOADS: [(&str, &str); 8] = [
+const WORKLOADS: [(&str, &str); 9] = [
+    ("Rollout", "spec.template"),
     ("Deployment", "spec.template"),
     ("StatefulSet", "spec.template"),
     ("DaemonSet", "spec.template"),
@@ -59,30 +68,13 @@ const WORKLOADS: [(&str, &str); 8] = [
     ("Pod", ""),
 ];
 
-/// The other kinds that are imported or can safely be ignored.
-const SUPPORTED_KINDS: [&str; 13] = [
-    "Service",
-    "ConfigMap",
-    "Secret",
-    "PersistentVolumeClaim",
-    "HorizontalPodAutoscaler",
-    "ResourceQuota",
-    "Ingress",
-    "HTTPRoute",
-    "Gateway",
-    "Namespace",
-    "PriorityClass",
-    "PodDisruptionBudget",
-    "ServiceAccount",
-];
-
 /// The result of a conversion.
 #[derive(Debug)]
 pub struct ManifestConversion {
     /// The text of `icefield.star`. It has the notes as comments.
     pub starlark: String,
-    /// The differences from the manifests, each in one line.
-    pub notes: Vec<String>,
+    /// The differences from the manifests.
+    pub notes: Notes,
 }
 
 /// An error importing manifests.
@@ -99,14 +91,6 @@ pub enum ManifestError {
     TooLarge,
 }
 
-/// A parsed input manifest.
-struct Manifest {
-    kind: String,
-    namespace: String,
-    name: String,
-    yaml: Yaml,
-}
-
 /// A workload and the name it is imported under.
 struct Imported<'a> {
     manifest: &'a Manifest,
@@ -116,27 +100,32 @@ struct Imported<'a> {
     exposure: Exposure<'a>,
 }
 
+impl<'a> Imported<'a> {
+    fn is_job(&self) -> bool {
+        is_job(self.manifest)
+    }
+
+    fn labels(&self) -> &'a Yaml {
+        self.template.at("metadata.labels")
+    }
+}
+
 /// All objects of the input.
 struct Project<'a> {
     manifests: &'a [Manifest],
     workloads: Vec<Imported<'a>>,
     /// True if the workloads span several namespaces, which the output then preserves.
     has_namespaces: bool,
-    /// The workload behind each Service, by the Service's namespace and name.
-    services: BTreeMap<(&'a str, &'a str), usize>,
-    /// The workloads referenced by other workloads, as (namespace, name).
-    called: BTreeSet<(String, String)>,
-    /// The workloads that are route backends, as (namespace, name).
-    routed: BTreeSet<(String, String)>,
+    /// The indices of the workloads behind each Service, by the Service's namespace and name.
+    services: BTreeMap<(&'a str, &'a str), Vec<usize>>,
 }
 
-/// Definitions shared by several services in the generated file.
+/// The parts of the generated file that all services add to.
 #[derive(Default)]
 struct SharedParts {
     /// The name and Starlark expression of each constant, by deduplication key.
     constants: BTreeMap<String, (String, String)>,
-    /// The command that sets each secret, with the origin of its value.
-    secrets: BTreeSet<String>,
+    notes: Notes,
 }
 
 impl SharedParts {
@@ -156,127 +145,73 @@ impl SharedParts {
     }
 }
 
-fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
-    if texts.iter().map(String::len).sum::<usize>() > MAX_INPUT_SIZE {
-        return Err(ManifestError::TooLarge);
-    }
-    let mut all = Vec::new();
-    for text in texts {
-        for mut document in Yaml::parse_all(text).map_err(|error| ManifestError::Syntax(error.0))? {
-            let is_list = document.at("kind").as_text().ends_with("List");
-            all.extend(if is_list { document.take("items").items() } else { vec![document] });
-        }
-        if all.len() > MAX_OBJECTS {
-            return Err(ManifestError::TooLarge);
-        }
-    }
-    let manifests = all.into_iter().filter_map(|yaml| {
-        let [kind, namespace, name] =
-            ["kind", "metadata.namespace", "metadata.name"].map(|path| yaml.at(path).as_text().to_owned());
-        let is_test =
-            yaml.at("metadata.annotations").get("helm.sh/hook").is_some_and(|hook| hook.as_text().starts_with("test"));
-        // Skip objects that a controller generated.
-        let is_derived = kind != "Secret" && !yaml.at("metadata.ownerReferences").as_list().is_empty();
-        (!name.is_empty() && !is_test && !is_derived).then_some(Manifest { kind, namespace, name, yaml })
-    });
-    let mut manifests: Vec<Manifest> = manifests.collect();
-    // Objects without a namespace go where they are applied, which is that of the others if there is only one.
-    let named: BTreeSet<String> =
-        manifests.iter().map(|own| own.namespace.clone()).filter(|name| !name.is_empty()).collect();
-    let usual = match named.first() {
-        Some(only) if named.len() == 1 => only.as_str(),
-        _ => "default",
-    };
-    manifests.iter_mut().filter(|own| own.namespace.is_empty()).for_each(|own| usual.clone_into(&mut own.namespace));
-    Ok(manifests)
-}
-
 /// Converts the manifests in `texts`. The cluster name is `cluster`, falling back to their namespace, then to `origin`.
 pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<ManifestConversion, ManifestError> {
-    let manifests = manifests(texts)?;
+    let mut shared = SharedParts::default();
+    let manifests = input::read(texts, &mut shared.notes)?;
     let project = Project::new(&manifests);
     let first = project.workloads.first().ok_or(ManifestError::NoWorkloads)?;
     let namespace =
         Some(first.manifest.namespace.as_str()).filter(|name| !project.has_namespaces && *name != "default");
-    let mut shared = SharedParts::default();
-    let mut notes = Vec::new();
+    let gateway = project.gateway(&mut shared);
+    let calls = project.find_calls(&mut shared.notes);
     let mut body = String::new();
-    let mut append = |subject: &str, own: Vec<String>, call: String| {
-        body += &format!("\n{}{call}\n", own.iter().map(|note| comment(note)).collect::<String>());
-        notes.extend(own.iter().map(|note| one_line(&format!("{subject}: {note}"))));
-        body.len()
-    };
-    for workload in &project.workloads {
-        let mut reader = WorkloadReader::new(&project, workload, &mut shared);
-        let call = reader.call();
-        if append(&workload.name, reader.notes, call)
-            + shared.constants.values().map(|(_, text)| text.len()).sum::<usize>()
-            > MAX_INPUT_SIZE
-        {
+    for (index, workload) in project.workloads.iter().enumerate() {
+        body += &format!("\n{}\n", WorkloadReader::new(&project, workload, &mut shared).call());
+        body += &project.allow_rules(index, &calls, &gateway, &mut shared.notes);
+        if body.len() + shared.constants.values().map(|(_, text)| text.len()).sum::<usize>() > MAX_INPUT_SIZE {
             return Err(ManifestError::TooLarge);
         }
     }
-    if let Some((call, own)) = project.gateway(&mut shared) {
-        append("gateway", own, call);
-    }
-    let general = project.general_notes(&shared);
-    let mut starlark = String::from("# Imported from Kubernetes.\n");
-    starlark.extend(general.iter().map(|note| comment(note)));
-    starlark += &format!(
-        "\ncluster({})\n{}",
-        quote(&valid_name(cluster.or(namespace).unwrap_or(origin))),
-        project.namespaces()
-    );
+    project.general_notes(&mut shared.notes);
+    let name = quote(&valid_name(cluster.or(namespace).unwrap_or(origin)));
+    let mut starlark = format!("# Imported from Kubernetes.\n\ncluster({name})\n{}", project.namespaces());
     starlark.extend(shared.constants.values().map(|(name, value)| format!("\n{name} = {value}\n")));
-    Ok(ManifestConversion {
-        starlark: starlark + &body,
-        notes: [general.iter().map(|note| one_line(note)).collect(), notes].concat(),
-    })
+    starlark.extend([body, gateway.source, shared.notes.comments()]);
+    Ok(ManifestConversion { starlark, notes: shared.notes })
 }
 
 impl<'a> Project<'a> {
     fn new(manifests: &'a [Manifest]) -> Self {
-        let mut project = Self {
-            manifests,
-            workloads: Vec::new(),
-            has_namespaces: false,
-            services: BTreeMap::new(),
-            called: BTreeSet::new(),
-            routed: BTreeSet::new(),
-        };
+        let mut project = Self { manifests, workloads: Vec::new(), has_namespaces: false, services: BTreeMap::new() };
         for manifest in manifests {
             let Some((_, path)) = WORKLOADS.iter().find(|(kind, _)| *kind == manifest.kind) else { continue };
             let template = if path.is_empty() { &manifest.yaml } else { manifest.yaml.at(path) };
-            if template
-                .at("spec.containers")
-                .as_list()
-                .iter()
-                .any(|container| !container.at("image").as_text().is_empty())
-            {
-                project.add(manifest, template);
+            if *container::main_container(template) == Yaml::Null {
+                continue;
             }
+            let exposure = Exposure::of(manifests, manifest, template);
+            for service in &exposure.services {
+                project.services.entry((&service.namespace, &service.name)).or_default().push(project.workloads.len());
+            }
+            project.workloads.push(Imported { manifest, template, name: String::new(), exposure });
+        }
+        for index in 0..project.workloads.len() {
+            project.workloads[index].name = project.name_for(index);
         }
         project.has_namespaces =
             project.workloads.windows(2).any(|two| two[0].manifest.namespace != two[1].manifest.namespace);
-        project.find_called();
-        project.find_routed();
         project
     }
 
-    fn add(&mut self, manifest: &'a Manifest, template: &'a Yaml) {
-        let mut exposure = Exposure::of(self.manifests, manifest, template);
-        // A Service that selects several workloads gives its name to the first.
-        exposure
-            .services
-            .retain(|service| !self.services.contains_key(&(service.namespace.as_str(), service.name.as_str())));
-        for service in &exposure.services {
-            self.services.insert((&service.namespace, &service.name), self.workloads.len());
-        }
+    /// Names a workload after a Service that selects only it. A StatefulSet keeps its name, because those of its pods start with it.
+    fn name_for(&self, index: usize) -> String {
+        let Imported { manifest, exposure, .. } = &self.workloads[index];
+        let behind = |name: &str| self.behind(&manifest.namespace, name);
+        let service =
+            exposure.services.iter().find(|service| behind(&service.name) == [index] && manifest.kind != "StatefulSet");
         let is_taken = |name: &str| {
-            self.workloads.iter().any(|own| own.name == name && own.manifest.namespace == manifest.namespace)
+            // A service's name is a DNS name too, so it would receive calls to a Service that does not select it.
+            let is_foreign = !behind(name).is_empty() && !behind(name).contains(&index);
+            is_foreign
+                || self.workloads.iter().any(|own| own.name == name && own.manifest.namespace == manifest.namespace)
         };
-        let name = unique_name(exposure.services.first().map_or(&manifest.name, |service| &service.name), is_taken);
-        self.workloads.push(Imported { manifest, template, name, exposure });
+        unique_name(&service.unwrap_or(manifest).name, is_taken)
+    }
+
+    /// Returns the indices of the workloads that a Service selects.
+    fn behind(&self, namespace: &str, service: &str) -> Vec<usize> {
+        self.services.get(&(namespace, service)).cloned().unwrap_or_default()
     }
 
     fn all(&self, kind: &'a str) -> impl Iterator<Item = &'a Manifest> + Clone + use<'a> {
@@ -317,7 +252,14 @@ impl<'a> Project<'a> {
         } else {
             None
         };
-        shared.secrets.insert(format!("run `icefield secret set {name}{}` with {origin}", option.unwrap_or_default()));
+        shared.notes.add(
+            Changed,
+            "",
+            format!(
+                "a value is not copied: before applying, run `icefield secret set {name}{}` with {origin}",
+                option.unwrap_or_default()
+            ),
+        );
         format!("secret({})", quote(name))
     }
 
@@ -347,53 +289,96 @@ impl<'a> Project<'a> {
         if calls.is_empty() { calls } else { format!("\n{calls}") }
     }
 
-    fn general_notes(&self, shared: &SharedParts) -> Vec<String> {
-        let mut notes = vec![format!("declare your machines with node() or pool(); {}", self.nodes_needed())];
-        notes.extend(shared.secrets.iter().cloned());
-        if self
-            .workloads
-            .iter()
-            .any(|own| network::main_container(own.template).at("resources.limits").get("cpu").is_some())
-        {
-            notes.push("skipped CPU limits; replicas can burst into idle CPU".into());
+    fn general_notes(&self, notes: &mut Notes) {
+        notes.add(Info, "", "declare your machines with node() or pool()");
+        if self.has_namespaces {
+            notes.add(
+                Changed,
+                "",
+                "namespaces are isolated; add allow() for calls between them that the manifests do not show",
+            );
         }
-        let is_supported = |own: &Manifest| match own.kind.as_str() {
-            "ResourceQuota" => self.has_namespaces,
-            "Service" => self.services.contains_key(&(own.namespace.as_str(), own.name.as_str())),
-            kind => {
-                SUPPORTED_KINDS.contains(&kind)
-                    || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
-            }
-        };
-        let mut skipped: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        self.manifests
-            .iter()
-            .filter(|own| !is_supported(own))
-            .for_each(|own| skipped.entry(&own.kind).or_default().push(&own.name));
-        notes.extend(skipped.into_iter().map(|(kind, names)| {
-            let more = match kind {
-                "NetworkPolicy" | "AuthorizationPolicy" => {
-                    "; all traffic is allowed until you declare mesh() and allow()"
+        for manifest in self.manifests {
+            let subject = manifest.subject();
+            match manifest.kind.as_str() {
+                _ if self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, manifest)) => {}
+                "ConfigMap"
+                | "Secret"
+                | "PersistentVolumeClaim"
+                | "HorizontalPodAutoscaler"
+                | "Ingress"
+                | "HTTPRoute"
+                | "Gateway"
+                | "Namespace"
+                | "PriorityClass"
+                | "ServiceAccount" => {}
+                "ResourceQuota" if self.has_namespaces => {}
+                "Service" => self.service_notes(manifest, notes),
+                "NetworkPolicy" => policy::report(manifest, notes),
+                "Role" | "ClusterRole" | "RoleBinding" | "ClusterRoleBinding" | "IngressClass" | "GatewayClass"
+                | "StorageClass" | "Endpoints" | "EndpointSlice" => {
+                    notes.add(Info, &subject, "skipped: it only configures Kubernetes")
                 }
-                "Role" | "ClusterRole" => "; workloads will have no Kubernetes API to call",
-                _ => "",
-            };
-            format!("skipped {kind} ({}){more}", names.join(", "))
-        }));
-        notes
+                "AuthorizationPolicy" | "PeerAuthentication" => {
+                    notes.add(Changed, &subject, "not enforced until you declare mesh() and allow()");
+                }
+                "PodDisruptionBudget"
+                | "ResourceQuota"
+                | "LimitRange"
+                | "PersistentVolume"
+                | "VerticalPodAutoscaler"
+                | "ServiceMonitor"
+                | "PodMonitor"
+                | "PrometheusRule"
+                | "PodSecurityPolicy"
+                | "DestinationRule"
+                | "ServiceEntry" => {
+                    notes.add(Changed, &subject, "skipped, so its settings do not apply");
+                }
+                kind if WORKLOADS.iter().any(|(own, _)| *own == kind) => {
+                    notes.add(Blocking, &subject, "skipped: no container has an image")
+                }
+                _ => notes.add(Blocking, &subject, "skipped: this kind is not supported"),
+            }
+        }
+    }
+}
+
+/// True for a workload that runs to completion.
+fn is_job(manifest: &Manifest) -> bool {
+    manifest.kind.ends_with("Job") || matches!(manifest.yaml.at("spec.restartPolicy").as_text(), "Never" | "OnFailure")
+}
+
+fn is_true(value: &Yaml) -> bool {
+    value.as_text() == "true"
+}
+
+/// Returns all scalars within a value.
+fn scalars(value: &Yaml) -> Vec<&str> {
+    match value {
+        Yaml::Null => Vec::new(),
+        Yaml::Text(text) => vec![text],
+        Yaml::List(items) => items.iter().flat_map(scalars).collect(),
+        Yaml::Map(entries) => entries.iter().flat_map(|(_, value)| scalars(value)).collect(),
     }
 }
 
 /// Converts a CPU quantity to a Starlark literal.
 fn cpu(text: &str) -> Option<String> {
-    let millis = parse_cpu(text)?.millis();
-    (millis > 0)
-        .then(|| if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("\"{millis}m\"") })
+    Some(parse_cpu(text)?.millis()).filter(|millis| *millis > 0).map(cpu_literal)
+}
+
+fn cpu_literal(millis: u64) -> String {
+    if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("\"{millis}m\"") }
 }
 
 /// Converts a byte quantity to a Starlark literal.
 fn size(text: &str) -> Option<String> {
-    parse_integer(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
+    parse_integer(text).filter(|bytes| *bytes > 0).map(bytes_literal)
+}
+
+fn bytes_literal(bytes: u64) -> String {
+    quote(&Bytes::new(bytes).to_string())
 }
 
 /// Parses an unsigned integer.
@@ -405,4 +390,21 @@ fn number(value: &Yaml) -> Option<u32> {
 fn matches(wanted: &Yaml, labels: &Yaml) -> bool {
     let is_there = |(key, value): &(String, Yaml)| labels.get(key).is_some_and(|own| own.as_text() == value.as_text());
     !wanted.as_map().is_empty() && wanted.as_map().iter().all(is_there)
+}
+
+/// True if a label selector selects these labels. An empty one selects all.
+fn selects(selector: &Yaml, labels: &Yaml) -> bool {
+    let plain = selector.at("matchLabels");
+    let holds = |rule: &Yaml| {
+        let value = labels.get(rule.at("key").as_text());
+        let is_listed = value.is_some_and(|value| rule.at("values").as_list().contains(value));
+        match rule.at("operator").as_text() {
+            "In" => is_listed,
+            "NotIn" => !is_listed,
+            "Exists" => value.is_some(),
+            "DoesNotExist" => value.is_none(),
+            _ => false,
+        }
+    };
+    (plain.as_map().is_empty() || matches(plain, labels)) && selector.at("matchExpressions").as_list().iter().all(holds)
 }

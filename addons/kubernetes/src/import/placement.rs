@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use icefield_compose::notes::Severity::Changed;
 use icefield_compose::starlark::{SourceList, enclose, quote};
 use icefield_compose::yaml::Yaml;
 use icefield_spec::Service;
 
 use super::workload::WorkloadReader;
-use super::{Project, matches, number};
+use super::{Project, fields, number, selects};
 use crate::manifests::keys::NODE_LABELS;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -30,18 +31,6 @@ fn condition(rule: &Yaml) -> Option<String> {
         ("Lt", _) => format!("at_most({})", number()? - 1),
         _ => return None,
     })
-}
-
-/// True if a label selector selects these labels. Of its expressions, only `In` is understood.
-fn selects(selector: &Yaml, labels: &Yaml) -> bool {
-    let plain = selector.at("matchLabels");
-    let rules = selector.at("matchExpressions").as_list();
-    let holds = |rule: &Yaml| {
-        let value = labels.get(rule.at("key").as_text()).map(Yaml::as_text);
-        rule.at("operator").as_text() == "In"
-            && rule.at("values").as_list().iter().any(|own| Some(own.as_text()) == value)
-    };
-    (matches(plain, labels) || plain.as_map().is_empty() && !rules.is_empty()) && rules.iter().all(holds)
 }
 
 impl Project<'_> {
@@ -74,9 +63,17 @@ impl WorkloadReader<'_, '_> {
             require.extend(condition(rule).map(|condition| (label(rule.at("key").as_text()), condition)));
         }
         if terms.len() > 1 {
-            self.note("only the first of its nodeSelectorTerms is imported");
+            self.note(Changed, "only the first of its nodeSelectorTerms is imported");
         }
         require.retain(|key, _| !key.ends_with("kubernetes.io/os"));
+        if !self.pod.at("nodeName").as_text().is_empty() {
+            require.insert("node", quote(self.pod.at("nodeName").as_text()));
+        }
+        for key in require.keys() {
+            self.needs_label(key);
+        }
+        self.report(&fields::AFFINITY, self.pod.at("affinity"));
+        terms.iter().for_each(|term| self.report(&fields::AFFINITY_TERM, term));
         rest.group(
             "require",
             "{",
@@ -86,6 +83,10 @@ impl WorkloadReader<'_, '_> {
         let mut prefer = Vec::new();
         for wish in nodes.at(PREFERRED).as_list() {
             for rule in wish.at("preference.matchExpressions").as_list() {
+                if !matches!(rule.at("operator").as_text(), "In" | "NotIn") {
+                    self.note(Changed, "skipped a preferred nodeAffinity that lists no values");
+                    continue;
+                }
                 let sign = if rule.at("operator").as_text() == "NotIn" { "-" } else { "" };
                 let key = quote(label(rule.at("key").as_text()));
                 let weight = number(wish.at("weight")).unwrap_or(1).min(100);
@@ -98,6 +99,9 @@ impl WorkloadReader<'_, '_> {
         rest.group("prefer", "[", &prefer, "]");
         self.pod_affinity(rest);
         let keys = self.pod.at("tolerations").as_list().iter().map(|toleration| toleration.at("key").as_text());
+        if keys.clone().any(str::is_empty) {
+            self.note(Changed, "no longer tolerates all taints; list them in tolerate");
+        }
         // Built-in Kubernetes taints do not exist on Icefield nodes.
         let taints: Vec<String> =
             keys.filter(|key| !key.is_empty() && !key.contains("kubernetes.io/")).map(quote).collect();
@@ -108,10 +112,15 @@ impl WorkloadReader<'_, '_> {
         }
     }
 
+    fn needs_label(&mut self, key: &str) {
+        self.note(Changed, format!("is placed by the label {key}; check that your nodes have it"));
+    }
+
     fn pod_affinity(&mut self, rest: &mut SourceList) {
         let own = self.workload.template.at("metadata.labels");
         let mut spread = Vec::<(&str, String)>::new();
         for rule in self.pod.at("topologySpreadConstraints").as_list() {
+            self.report(&fields::SPREAD, rule);
             let skew = if rule.at("whenUnsatisfiable").as_text() == "DoNotSchedule" {
                 number(rule.at("maxSkew"))
             } else {
@@ -127,27 +136,33 @@ impl WorkloadReader<'_, '_> {
             let mut others = Vec::new();
             for term in affinity.at(REQUIRED).as_list() {
                 let key = label(term.at("topologyKey").as_text());
+                self.report(&fields::AFFINITY_TERM, term);
                 let selector = term.at("labelSelector");
-                let all = self.project.workloads.iter().filter(|other| {
-                    other.manifest.namespace == self.namespace() && !other.manifest.kind.ends_with("Job")
-                });
+                let all = self
+                    .project
+                    .workloads
+                    .iter()
+                    .filter(|other| other.manifest.namespace == self.namespace() && !other.is_job());
                 let selected: Vec<_> =
-                    all.filter(|other| selects(selector, other.template.at("metadata.labels"))).collect();
+                    all.filter(|other| *selector != Yaml::Null && selects(selector, other.labels())).collect();
                 if selected.is_empty() {
-                    self.note(format!("skipped a {field} that selects no imported workload"));
+                    self.note(Changed, format!("skipped a {field} that selects no imported workload"));
                 }
                 for other in selected {
                     match (std::ptr::eq(other, self.workload) && argument == "anti_affinity", key) {
                         (true, _) => spread.insert(0, (key, ", max = 1".into())),
                         (false, "node") => others.push(quote(&other.name)),
-                        (false, _) => others.push(format!("near({}, {})", quote(&other.name), quote(key))),
+                        (false, _) => {
+                            self.needs_label(key);
+                            others.push(format!("near({}, {})", quote(&other.name), quote(key)));
+                        }
                     }
                 }
             }
             for term in affinity.at(PREFERRED).as_list().iter().map(|wish| wish.at("podAffinityTerm")) {
                 match argument == "anti_affinity" && selects(term.at("labelSelector"), own) {
                     true => spread.push((label(term.at("topologyKey").as_text()), String::new())),
-                    false => self.note(format!("skipped a preferred {field}")),
+                    false => self.note(Changed, format!("skipped a preferred {field}")),
                 }
             }
             rest.group(argument, "[", &others, "]");
@@ -155,7 +170,8 @@ impl WorkloadReader<'_, '_> {
         let first =
             spread.iter().enumerate().filter(|(at, (key, _))| !spread[..*at].iter().any(|(earlier, _)| earlier == key));
         let calls: Vec<String> = first.map(|(_, (key, more))| format!("spread({}{more})", quote(key))).collect();
-        if !self.is_job() && self.workload.manifest.kind != "DaemonSet" {
+        if !self.workload.is_job() && self.workload.manifest.kind != "DaemonSet" {
+            spread.iter().filter(|(key, _)| *key != "node").for_each(|(key, _)| self.needs_label(key));
             rest.group("spread", "[", &calls, "]");
         }
     }

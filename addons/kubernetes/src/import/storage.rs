@@ -1,160 +1,238 @@
-//! Volumes and files.
+//! Volumes and their mounts.
 
-use icefield_compose::starlark::{SourceList, block, enclose, quote, valid_name};
+use std::collections::BTreeMap;
+
+use icefield_compose::notes::Severity::{Blocking, Changed};
+use icefield_compose::starlark::{SourceList, enclose, quote, valid_name};
 use icefield_compose::yaml::Yaml;
+use icefield_spec::Revision;
 
-use super::size;
-use super::workload::WorkloadReader;
+use super::container::containers;
+use super::files::ImportedFile;
+use super::workload::{WorkloadReader, is_empty};
+use super::{Imported, fields, is_true, scalars, size};
+
+/// The volumes and files that the containers of a pod mount.
+#[derive(Default)]
+pub(super) struct PodStorage<'a> {
+    /// The Starlark expression of each volume, by name.
+    volumes: BTreeMap<String, String>,
+    /// The files by path.
+    pub(super) files: BTreeMap<String, ImportedFile<'a>>,
+    shm_size: Option<String>,
+    /// True if a volume keeps a second replica from starting beside the first.
+    pub(super) is_exclusive: bool,
+}
+
+/// Returns the absolute path of a mount, without a trailing slash.
+pub(super) fn mount_path(mount: &Yaml) -> String {
+    format!("/{}", mount.at("mountPath").as_text().trim_matches('/'))
+}
+
+pub(super) fn subpath(mount: &Yaml) -> &str {
+    mount.at("subPath").as_text().trim_start_matches("./").trim_end_matches('/')
+}
+
+/// Returns a valid name for `text`. Different texts get different names.
+fn distinct_name(text: &str) -> String {
+    let name = valid_name(text);
+    if name == text { name } else { format!("{}-{}", &name[..name.len().min(44)], Revision::of(text).short()) }
+}
+
+fn scratch(name: &str) -> String {
+    format!("scratch({})", quote(&distinct_name(name)))
+}
+
+fn has_host_path(workload: &Imported<'_>) -> bool {
+    workload.template.at("spec.volumes").as_list().iter().any(|volume| volume.get("hostPath").is_some())
+}
 
 impl<'a> WorkloadReader<'_, 'a> {
-    pub(super) fn storage(&mut self, run: &mut SourceList, rest: &mut SourceList) {
-        let mut mounts = SourceList::default();
+    /// Adds the arguments for all that the containers have mounted.
+    pub(super) fn volumes(&mut self, run: &mut SourceList, rest: &mut SourceList) {
+        if let Some(size) = &self.storage.shm_size {
+            run.set("shm_size", size);
+        }
         let mut volumes = SourceList::default();
-        let mut files = Vec::new();
+        self.storage.volumes.iter().for_each(|(name, source)| volumes.entry(name, source));
+        rest.group("volumes", "{", &volumes.0, "}");
+        rest.group("files", "[", &self.file_calls(), "]");
+        if has_host_path(self.workload) {
+            self.reject_in_vm("node_path()");
+            rest.set("user", "\"root\"");
+            self.note(Changed, "uses hostPath volumes: the paths must exist, and agents must allow it to run as root");
+        }
+    }
+
+    pub(super) fn mounts(&mut self, container: &'a Yaml, run: &mut SourceList) {
+        let mut mounts = SourceList::default();
         let mut in_memory = Vec::new();
-        let claims = self.workload.manifest.yaml.at("spec.volumeClaimTemplates").as_list();
-        let is_read_only = self.container.at("securityContext.readOnlyRootFilesystem").as_text() == "true";
-        for mount in self.container.at("volumeMounts").as_list() {
+        let templates = self.workload.manifest.yaml.at("spec.volumeClaimTemplates").as_list();
+        for mount in container.at("volumeMounts").as_list() {
+            self.report(&fields::VOLUME_MOUNT, mount);
             let name = mount.at("name").as_text();
-            let path = mount.at("mountPath").as_text().trim_end_matches('/');
-            let volume = self
-                .pod
-                .at("volumes")
-                .as_list()
-                .iter()
-                .find(|own| own.at("name").as_text() == name)
-                .unwrap_or(&Yaml::Null);
-            let template = claims.iter().find(|claim| claim.at("metadata.name").as_text() == name);
-            if let Some(source) = self.persistent_volume(volume, template) {
-                // Each `subPath` becomes a separate volume, so that mounts do not see each other's files.
-                let name = valid_name(&format!("{name}-{}", mount.at("subPath").as_text()));
-                if !volumes.0.iter().any(|entry| entry.starts_with(&quote(&name))) {
-                    volumes.entry(&name, source);
+            let path = mount_path(mount);
+            if let Some(claim) = templates.iter().find(|claim| claim.at("metadata.name").as_text() == name) {
+                let source = self.local_volume(claim, None);
+                mounts.entry(&path, self.mount_volume(mount, source, false));
+                continue;
+            }
+            let Some(volume) = self.pod.at("volumes").as_list().iter().find(|own| own.at("name").as_text() == name)
+            else {
+                self.report_missing(mount, &format!("volume {name}"));
+                continue;
+            };
+            let mut sources = volume.as_map().iter().filter(|(key, value)| key != "name" && *value != Yaml::Null);
+            let kind = sources.next().map_or("emptyDir", |(key, _)| key.as_str());
+            let source = volume.at(kind);
+            let is_memory = source.at("medium").as_text() == "Memory";
+            match kind {
+                "persistentVolumeClaim" | "nfs" => {
+                    let expression =
+                        if kind == "nfs" { self.nfs(source) } else { self.claim(source.at("claimName").as_text()) };
+                    mounts.entry(&path, self.mount_volume(mount, expression, is_true(source.at("readOnly"))));
                 }
-                mounts.entry(path, quote(&name));
-            } else if let Some(directory) = volume.get("hostPath") {
-                let writable = if mount.at("readOnly").as_text() == "true" { "" } else { ", writable = True" };
-                mounts.entry(path, format!("node_path({}{writable})", quote(directory.at("path").as_text())));
-                self.needs_root = true;
-            } else if let Some(directory) = volume.get("emptyDir") {
-                // Otherwise the container's own file system does the same.
-                in_memory.extend((is_read_only || directory.at("medium").as_text() == "Memory").then(|| quote(path)));
-            } else {
-                let sources =
-                    volume.get("projected").map_or(std::slice::from_ref(volume), |own| own.at("sources").as_list());
-                for source in sources {
-                    match self.files(source, path, mount.at("subPath").as_text()) {
-                        Some(own) => files.extend(own),
-                        None => self.note(format!("skipped volume {name} at {path}")),
+                "hostPath" => mounts.entry(&path, self.host_path(source, mount)),
+                "emptyDir" if path == "/dev/shm" && !self.is_vm() => {
+                    let limit = size(source.at("sizeLimit").as_text())
+                        .or(size(container.at("resources.limits.memory").as_text()));
+                    self.storage.shm_size = Some(limit.unwrap_or_else(|| quote("1GiB")));
+                }
+                "emptyDir" | "ephemeral" if self.is_vm() || is_memory && self.subpaths(name).len() == 1 => {
+                    in_memory.push(quote(&path))
+                }
+                "emptyDir" | "ephemeral" => mounts.entry(&path, self.empty_directory(source, mount)),
+                "configMap" | "secret" | "downwardAPI" | "projected" => {
+                    self.files(container, volume, mount);
+                    // The volume hides the image's files in this directory, such as a default configuration.
+                    if subpath(mount).is_empty() && !self.is_vm() {
+                        mounts.entry(&path, scratch(name));
                     }
                 }
+                _ => self.note(Blocking, format!("nothing is mounted at {path}: {kind} volumes are not supported")),
             }
         }
         run.group("mounts", "{", &mounts.0, "}");
         run.group("tmpfs", "[", &in_memory, "]");
-        rest.group("volumes", "{", &volumes.0, "}");
-        rest.group("files", "[", &files, "]");
     }
 
-    /// Returns the Starlark expression for a persistent volume.
-    fn persistent_volume(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
-        if let Some(nfs) = volume.get("nfs") {
-            let [server, path] = ["server", "path"].map(|field| quote(nfs.at(field).as_text()));
-            // Virtual machines get a volume as a disk, which they cannot share.
-            let shared = if self.pod.get("runtimeClassName").is_some() { "" } else { ", shared = True" };
-            return Some(format!("nfs({server}, {path}{shared})"));
+    /// Declares a volume, and returns its mount. Kubernetes never copies an image's files into a volume.
+    fn mount_volume(&mut self, mount: &Yaml, source: String, is_read_only: bool) -> String {
+        let name = distinct_name(mount.at("name").as_text());
+        let mut arguments = SourceList(vec![quote(&name)]);
+        self.storage.volumes.insert(name, source);
+        if is_read_only || is_true(mount.at("readOnly")) {
+            self.reject_in_vm("read_only");
+            arguments.set("read_only", "True");
         }
-        let name = volume.at("persistentVolumeClaim.claimName").as_text();
-        let claim = match template {
-            None if name.is_empty() => return None,
-            None => self.project.find("PersistentVolumeClaim", self.namespace(), name),
-            template => template,
-        };
-        let uses_it = |other: &&super::Imported<'_>| {
+        if !subpath(mount).is_empty() {
+            self.reject_in_vm("subpath");
+            arguments.set("subpath", quote(subpath(mount)));
+        }
+        arguments.set("seed", "False");
+        enclose("mount(", &arguments.0, ")")
+    }
+
+    fn host_path(&mut self, source: &Yaml, mount: &Yaml) -> String {
+        let joined = format!("{}/{}", source.at("path").as_text().trim_end_matches('/'), subpath(mount));
+        let path = format!("/{}", joined.trim_matches('/'));
+        if ["docker", "containerd", "kubelet", "/var/log/pods", "/var/log/containers"]
+            .iter()
+            .any(|part| path.contains(part))
+        {
+            self.note(
+                Blocking,
+                format!("{path} belongs to Kubernetes or its container runtime, which nodes do not have"),
+            );
+        }
+        let writable = if is_true(mount.at("readOnly")) { "" } else { ", writable = True" };
+        format!("node_path({}{writable})", quote(&path))
+    }
+
+    /// Returns the `subPath` of each mount of a volume, in all containers.
+    fn subpaths(&self, volume: &str) -> Vec<&'a str> {
+        let mounts = containers(self.workload.template).flat_map(|own| own.at("volumeMounts").as_list());
+        mounts.filter(|mount| mount.at("name").as_text() == volume).map(subpath).collect()
+    }
+
+    fn empty_directory(&mut self, source: &Yaml, mount: &Yaml) -> String {
+        let name = mount.at("name").as_text();
+        let parts = self.subpaths(name);
+        let contains = |outer: &str, inner: &str| outer != inner && std::path::Path::new(inner).starts_with(outer);
+        if parts.iter().any(|outer| parts.iter().any(|inner| contains(outer, inner))) {
+            self.note(
+                Changed,
+                format!("the emptyDir {name} has nested mounts, so it is a volume: it persists, and pins the replica"),
+            );
+            self.storage.is_exclusive = true;
+            return self.mount_volume(mount, "volume()".into(), false);
+        }
+        self.note(Changed, "an emptyDir is also emptied when the replica restarts after a crash");
+        if !is_empty(source) || is_true(mount.at("readOnly")) {
+            self.note(Changed, format!("the volume {name} is writable, on the node's disk, and has no size limit"));
+        }
+        match subpath(mount) {
+            "" => scratch(name),
+            part => scratch(&format!("{name}--{part}")),
+        }
+    }
+
+    fn nfs(&mut self, source: &Yaml) -> String {
+        let [server, path] = ["server", "path"].map(|field| quote(source.at(field).as_text()));
+        // Virtual machines get a volume as a disk, which they cannot share.
+        let shared = if self.is_vm() { "" } else { ", shared = True" };
+        self.storage.is_exclusive = true;
+        format!("nfs({server}, {path}{shared})")
+    }
+
+    /// Returns the volume for a PersistentVolumeClaim. All pods that name it have the same data.
+    fn claim(&mut self, name: &str) -> String {
+        let claim = self.project.find("PersistentVolumeClaim", self.namespace(), name).unwrap_or(&Yaml::Null);
+        let bound =
+            self.project.all("PersistentVolume").find(|volume| volume.name == claim.at("spec.volumeName").as_text());
+        if let Some(nfs) = bound.and_then(|volume| volume.yaml.at("spec").get("nfs")) {
+            return self.nfs(nfs);
+        }
+        let uses_it = |other: &&Imported<'_>| {
             let mut volumes = other.template.at("spec.volumes").as_list().iter();
             other.manifest.namespace == self.namespace()
                 && volumes.any(|own| own.at("persistentVolumeClaim.claimName").as_text() == name)
         };
-        let has_replicas =
-            super::number(self.workload.manifest.yaml.at("spec.replicas")).is_some_and(|count| count > 1);
-        if template.is_none() && (has_replicas || self.project.workloads.iter().filter(uses_it).count() > 1) {
-            self.note(format!(
-                "PVC {name} was shared, but each replica now has its own volume; use nfs(shared = True) to share data"
-            ));
+        let users: Vec<_> = self.project.workloads.iter().filter(uses_it).collect();
+        let is_daemon = self.workload.manifest.kind == "DaemonSet";
+        let is_shared =
+            users.len() > 1 || is_daemon || super::number(self.workload.manifest.yaml.at("spec.replicas")) > Some(1);
+        // The users of a shared volume must be the same host user.
+        if is_daemon || self.is_vm() || users.iter().any(|user| has_host_path(user) != has_host_path(self.workload)) {
+            if is_shared {
+                self.note(
+                    Blocking,
+                    format!("cannot share the PVC {name}, so each replica has its own volume; use nfs()"),
+                );
+            }
+            return self.local_volume(claim, None);
         }
-        self.note("its volumes start empty; copy data in with `icefield volume import`");
-        Some(
-            claim
-                .and_then(|claim| size(claim.at("spec.resources.requests.storage").as_text()))
-                .unwrap_or_else(|| "volume()".into()),
-        )
+        if is_shared {
+            self.note(Changed, format!("all users of the PVC {name} run on one node"));
+        }
+        self.local_volume(claim, Some(name))
     }
 
-    /// Returns the calls of `file()` for a ConfigMap or a Secret; `None` for other sources, or if its keys are not known.
-    fn files(&mut self, source: &'a Yaml, directory: &str, only: &str) -> Option<Vec<String>> {
-        let (kind, reference) = source
-            .get("configMap")
-            .map(|own| ("ConfigMap", own))
-            .or(source.get("secret").map(|own| ("Secret", own)))?;
-        let name = reference.get("name").or(reference.get("secretName"))?.as_text();
-        let object = self.project.find(kind, self.namespace(), name);
-        let mut items: Vec<(&str, &str)> = reference
-            .at("items")
-            .as_list()
-            .iter()
-            .map(|own| (own.at("key").as_text(), own.at("path").as_text()))
-            .collect();
-        if items.is_empty() {
-            let keys = ["data", "stringData", "binaryData"]
-                .into_iter()
-                .flat_map(|field| object.map_or(&[][..], |own| own.at(field).as_map()));
-            items = if only.is_empty() {
-                keys.map(|(key, _)| (key.as_str(), key.as_str())).collect()
-            } else {
-                vec![(only, only)]
-            };
+    fn local_volume(&mut self, claim: &Yaml, shared: Option<&str>) -> String {
+        self.note(
+            Changed,
+            "volumes are on the node's disk and start empty; copy data in with `icefield volume import`",
+        );
+        // Two revisions of a database must not open the same files.
+        self.storage.is_exclusive |=
+            shared.is_none() || !scalars(claim.at("spec.accessModes")).contains(&"ReadWriteMany");
+        let mut arguments = SourceList::default();
+        if let Some(size) = size(claim.at("spec.resources.requests.storage").as_text()) {
+            arguments.set("size", size);
         }
-        items.retain(|(_, path)| only.is_empty() || *path == only);
-        let mode = reference.at("defaultMode").as_text();
-        let mode = if mode.starts_with('0') { u32::from_str_radix(mode, 8) } else { mode.parse() };
-        let mut files = Vec::new();
-        for (key, path) in items {
-            let mut arguments = SourceList(vec![quote(&if only.is_empty() {
-                format!("{directory}/{path}")
-            } else {
-                directory.into()
-            })]);
-            let content = match kind {
-                "Secret" => self.project.secret(self.shared, Some(self.namespace()), name, key),
-                _ => self.content(key, object?.at("data").get(key)?.as_text()),
-            };
-            arguments.set("content", content);
-            if mode.as_ref().is_ok_and(|mode| mode & 0o111 != 0) {
-                arguments.set("mode", "\"0755\"");
-            }
-            files.push(enclose("file(", &arguments.0, ")"));
+        if let Some(name) = shared {
+            arguments.set("shared", quote(&distinct_name(name)));
         }
-        (!files.is_empty()).then_some(files)
-    }
-
-    /// Returns the source of a file's text, in which Services have their short names. A string of several lines is a constant.
-    fn content(&mut self, key: &str, text: &str) -> String {
-        let mut converted = String::new();
-        for (piece, workload) in self.project.hosts(text, self.namespace(), "") {
-            match workload {
-                Some(workload) if workload.manifest.namespace == self.namespace() => converted += &workload.name,
-                _ => {
-                    if workload.is_some() || piece.contains(".svc") {
-                        self.note(format!("host name {piece} in {key} will not resolve"));
-                    }
-                    converted += piece;
-                }
-            }
-        }
-        if converted.trim_end().contains('\n') {
-            self.shared.constant(format!("{key} {converted}"), key, || block(&converted))
-        } else {
-            quote(&converted)
-        }
+        enclose("volume(", &arguments.0, ")")
     }
 }

@@ -42,6 +42,113 @@ fn the_fixtures_import_as_valid_specs_that_compile_back() {
     }
 }
 
+/// Converts manifests that must have no blocking note.
+fn imported(manifests: &str) -> Spec {
+    let conversion = convert(&[manifests.into()], "a", None).unwrap();
+    assert!(!conversion.notes.is_blocking(), "{}", conversion.notes);
+    evaluated(&conversion.starlark)
+}
+
+/// Returns a Deployment, and a Service for its port 80. `pod` has the fields of the pod's spec.
+fn app(namespace: &str, name: &str, pod: &str) -> String {
+    let metadata = format!("metadata: {{namespace: {namespace}, name: {name}}}");
+    let template = format!("{{metadata: {{labels: {{app: {name}}}}}, spec: {{{pod}}}}}");
+    format!(
+        "{{kind: Deployment, {metadata}, spec: {{template: {template}}}}}\n---\n\
+         {{kind: Service, {metadata}, spec: {{selector: {{app: {name}}}, ports: [{{port: 80}}]}}}}\n---\n"
+    )
+}
+
+const PLAIN: &str = "containers: [{image: a}]";
+
+fn rules(spec: &Spec, service: &str) -> Vec<String> {
+    let (name, service) = spec.services.get_key_value(service).unwrap();
+    service.allow.iter().map(|rule| rule.to_starlark(name)).collect()
+}
+
+#[test]
+fn install_hooks_run_first_and_a_delete_hook_never() {
+    let spec = imported(include_str!("cases/hooks.yaml"));
+    let names =
+        |after: &[icefield_spec::Dependency]| after.iter().map(|own| own.name().to_string()).collect::<Vec<_>>();
+    assert_eq!(names(&spec.services["web"].after), ["migrate", "prepare"]);
+    assert_eq!(names(&spec.jobs["prepare"].after), ["migrate"]);
+    assert_eq!(spec.jobs.len(), 2);
+}
+
+#[test]
+fn the_members_of_a_stateful_set_keep_their_names_and_ports() {
+    let spec = imported(include_str!("cases/stateful-peers.yaml"));
+    let ring = &spec.services["ring"];
+    assert!(ring.dns.headless && ring.dns.aliases.contains("ring.default.svc.cluster.local"));
+    assert_eq!(ring.unit.env["FIRST"], "ring-0.ring.default.svc.cluster.local");
+    assert_eq!(ring.unit.env["MY_ADDRESS"], "${ICEFIELD_IP}");
+    assert_eq!(ring.unit.ports.values().filter_map(|port| port.number()).collect::<Vec<_>>(), [16379, 6379]);
+}
+
+#[test]
+fn updates_have_the_default_surge_of_kubernetes() {
+    for (replicas, expected) in [(1, [1, 0]), (3, [1, 0]), (10, [3, 2])] {
+        let text = include_str!("cases/update-has-a-gap.yaml")
+            .replace("  template:", &format!("  replicas: {replicas}\n  template:"));
+        let update = &imported(&text).services["web"].update;
+        assert_eq!([update.max_surge, update.max_unavailable], expected);
+    }
+}
+
+#[test]
+fn a_call_from_another_namespace_is_allowed_besides_those_from_its_own() {
+    let caller = app("b", "web", "containers: [{image: a, args: ['http://db.a/']}]");
+    let spec = imported(&[app("a", "db", PLAIN), app("a", "tool", PLAIN), caller, app("b", "other", PLAIN)].concat());
+    assert_eq!(rules(&spec, "a/db"), [r#"allow("a/tool", to = "a/db")"#, r#"allow("b/web", to = "a/db")"#]);
+    assert!(rules(&spec, "a/tool").is_empty());
+}
+
+#[test]
+fn network_policies_allow_only_their_peers_and_ports() {
+    let policies = "
+{kind: NetworkPolicy, metadata: {namespace: a, name: deny}, spec: {podSelector: {}}}
+---
+kind: NetworkPolicy
+metadata: {namespace: a, name: db}
+spec:
+  podSelector: {matchLabels: {app: db}}
+  ingress:
+  - {from: [{podSelector: {matchLabels: {app: web}}}], ports: [{port: 5432}]}
+  - from:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: b}}
+      podSelector: {matchExpressions: [{key: app, operator: NotIn, values: [web]}]}";
+    let apps =
+        [("a", "db"), ("a", "web"), ("b", "web"), ("b", "backup")].map(|(namespace, name)| app(namespace, name, PLAIN));
+    let spec = imported(&(apps.concat() + policies));
+    assert_eq!(
+        rules(&spec, "a/db"),
+        [r#"allow("a/web", to = "a/db", port = "port-5432")"#, r#"allow("b/backup", to = "a/db")"#]
+    );
+    assert_eq!(rules(&spec, "a/web"), [r#"allow("a/web", to = "a/web")"#]);
+    assert!(rules(&spec, "b/web").is_empty());
+}
+
+#[test]
+fn a_pod_reserves_the_sum_of_its_containers_or_its_largest_init_step() {
+    let pod = "initContainers: [{image: a, resources: {requests: {cpu: 2}, limits: {memory: 64Mi}}}], containers: [
+        {image: a, resources: {requests: {cpu: 1, memory: 100Mi}, limits: {memory: 200Mi}}},
+        {image: a, resources: {limits: {memory: 50Mi}}}]";
+    let unit = &imported(&app("a", "web", pod)).services["web"].unit;
+    assert_eq!(
+        (unit.cpu.millis(), unit.memory, unit.max_memory()),
+        (2000, Bytes::new(150 << 20), Some(Bytes::new(250 << 20)))
+    );
+}
+
+#[test]
+fn a_second_definition_is_reported_and_not_imported() {
+    let conversion =
+        convert(&[app("a", "web", PLAIN), app("a", "web", "containers: [{image: b}]")], "a", None).unwrap();
+    assert_eq!(evaluated(&conversion.starlark).services.len(), 1);
+    assert!(conversion.notes.section(Changed).contains("Deployment web: has several definitions"));
+}
+
 #[test]
 fn the_pause_before_a_stop_is_taken_out_of_the_grace_period() {
     let container = "{image: a, lifecycle: {preStop: {exec: {command: [sleep, '15']}}}}";

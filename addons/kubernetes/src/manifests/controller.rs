@@ -16,7 +16,7 @@ use super::{Compiler, Object, ObjectId, int, keys, non_empty, seconds};
 
 /// True if replicas need stable identities and at-most-one semantics, which only a StatefulSet provides.
 pub(super) fn is_stateful(service: &Service) -> bool {
-    !service.daemon && (service.unit.is_pinned() || service.unit.is_singleton())
+    !service.daemon && (service.unit.own_volumes().next().is_some() || service.unit.is_singleton())
 }
 
 fn main_selector(name: &ServiceName) -> LabelSelector {
@@ -63,6 +63,7 @@ impl Compiler<'_> {
             deadline_from: _,
             objectives: _,
             gateway: _,
+            dns: _,
             allow: _,
         } = service;
         let name = workload.name;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use icefield_platforms::workload::listening_ports;
 use icefield_spec::{AcmeChallenge, Backend, Gateway, GatewayTls, Name, Port, Route, RouteAction, ServiceName};
 use serde_json::{Value, json};
 
 use super::controller::short_hash;
-use super::network::service_ports;
 use super::{Compiler, Object, ObjectId, SecretKind};
 
 pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
@@ -210,7 +210,7 @@ impl Compiler<'_> {
         let mut references = Vec::new();
         for backend in backends {
             let name = &backend.service;
-            let ports = self.spec.services.get(name).map(|service| service_ports(&service.unit)).unwrap_or_default();
+            let ports = self.spec.services.get(name).map(|service| listening_ports(&service.unit)).unwrap_or_default();
             let mut reference =
                 json!({ "name": name.name(), "port": backend.port_of(&ports), "weight": backend.weight });
             if name.namespace() != gateway.namespace() {

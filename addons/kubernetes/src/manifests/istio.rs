@@ -73,7 +73,8 @@ impl Compiler<'_> {
             return self.findings.differs("mesh(report)", "in ambient mode, calls are neither checked nor reported");
         }
         let direct = service.allow.iter().filter(|rule| !has_waypoint || !rule.is_for_http());
-        let mut rules = self.rules(name, service, mesh, direct.collect(), &listening_ports(&service.unit));
+        let ports = listening_ports(&service.unit).into_iter().map(|(port, number)| (number, port));
+        let mut rules = self.rules(name, service, mesh, direct.collect(), &ports.collect::<Vec<_>>());
         if has_waypoint {
             rules.push(
                 json!({ "from": [{ "source": { "principals": [principal(&self.namespace_of(name), WAYPOINT)] } }] }),
@@ -97,7 +98,7 @@ impl Compiler<'_> {
         self.emit_shared(Object::custom(GATEWAY_API, "Gateway", &meta, gateway));
         let labels = [("istio.io/use-waypoint", WAYPOINT), ("istio.io/ingress-use-waypoint", "true")];
         object.metadata.labels.get_or_insert_default().extend(labels.map(|(key, value)| (key.into(), value.into())));
-        let rules = self.rules(name, service, mesh, service.allow.iter().collect(), &service_ports(&service.unit));
+        let rules = self.rules(name, service, mesh, service.allow.iter().collect(), &service_ports(service));
         let target = json!({ "group": "", "kind": "Service", "name": name.name() });
         let policy = json!({ "targetRefs": [target], "action": "ALLOW", "rules": rules });
         self.emit(Object::custom(SECURITY, "AuthorizationPolicy", &self.meta_of(name, "-requests"), policy));
@@ -109,7 +110,7 @@ impl Compiler<'_> {
         service: &Service,
         mesh: &Mesh,
         allowed: Vec<&Allow>,
-        ports: &BTreeMap<Name, u16>,
+        ports: &[(u16, Name)],
     ) -> Vec<Value> {
         let from = |source: Value| json!({ "from": [{ "source": source }] });
         let mut rules = vec![from(json!({ "principals": [self.identity(name)] }))];
@@ -120,7 +121,12 @@ impl Compiler<'_> {
             rules.push(from(json!({ "notPrincipals": ["*"] })));
         }
         for Allow { caller, port, methods, paths } in allowed {
-            let ports: Vec<String> = port.iter().filter_map(|port| ports.get(port)).map(u16::to_string).collect();
+            let named = ports.iter().filter(|(_, name)| port.as_ref() == Some(name));
+            let ports: Vec<String> = named.map(|(number, _)| number.to_string()).collect();
+            // A virtual port has taken its number, and a rule without ports would allow all.
+            if port.is_some() && ports.is_empty() {
+                continue;
+            }
             let paths: Vec<String> = paths.iter().flat_map(|path| self.paths(path)).collect();
             let operation: BTreeMap<_, _> = [("ports", ports), ("methods", methods.clone()), ("paths", paths)]
                 .into_iter()

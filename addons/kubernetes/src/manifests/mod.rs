@@ -3,7 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `controller.rs` | Deployments, StatefulSets, DaemonSets, Jobs and CronJobs, with their budgets and autoscalers |
-//! | `pod.rs`, `program.rs`, `storage.rs`, `probes.rs`, `scheduling.rs` | the parts of their pods |
+//! | `pod.rs`, `program.rs`, `storage.rs`, `probes.rs`, `scheduling.rs`, `tasks.rs` | the parts of their pods |
 //! | `network.rs`, `gateway.rs`, `istio.rs` | Services and network policies, routes, and the mesh |
 //! | [`rollout`] | the steps of canary and blue/green updates and of rollbacks, which Kubernetes lacks |
 
@@ -20,6 +20,7 @@ pub mod quantity;
 pub mod rollout;
 mod scheduling;
 mod storage;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -160,6 +161,8 @@ pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Reje
         emitted: BTreeSet::new(),
     };
     report_unsupported_features(spec, &mut compiler.findings);
+    let is_open = !spec.namespaces.is_empty() && spec.mesh.is_none();
+    compiler.findings.differ([(is_open, "namespace()", "services without allow() accept calls from ALL NAMESPACES")]);
     compiler.namespace(None, &Quota::default());
     for (name, quota) in &spec.namespaces {
         compiler.namespace(Some(name.as_str()), quota);

@@ -1,9 +1,9 @@
-//! Services, and the rules of the mesh as network policies.
+//! Services, and the rules of `allow()` as network policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_platforms::workload::listening_ports;
-use icefield_spec::{Allow, Mesh, Name, Port, Service, ServiceName, Unit};
+use icefield_spec::{Allow, Mesh, Name, Port, Service, ServiceDns, ServiceName};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1 as networking;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -12,11 +12,11 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::controller::{is_stateful, short_hash};
 use super::{Compiler, Object, keys};
 
-/// Returns the Service port numbers by name.
-pub(super) fn service_ports(unit: &Unit) -> BTreeMap<Name, u16> {
-    let mut ports = listening_ports(unit);
-    ports.extend(unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), port.number()?))));
-    ports
+/// Returns the port numbers of a Service, each with the named port that it leads to.
+pub(super) fn service_ports(service: &Service) -> Vec<(u16, Name)> {
+    let virtual_ports = &service.dns.virtual_ports;
+    let own = listening_ports(&service.unit).into_iter().map(|(name, number)| (number, name));
+    own.filter(|(number, _)| !virtual_ports.contains_key(number)).chain(virtual_ports.clone()).collect()
 }
 
 /// Returns the protocols of a port. One that is for both has only TCP if its name says that it is for HTTP.
@@ -44,38 +44,91 @@ fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
 impl Compiler<'_> {
     pub(super) fn network(&mut self, name: &ServiceName, service: &Service) {
         let unit = &service.unit;
+        let ServiceDns { headless, route_unready, virtual_ports, aliases: _ } = &service.dns;
         let mut ports = Vec::new();
-        for (port, number) in service_ports(unit) {
-            ports.extend(protocols(&port, unit.ports[&port]).iter().map(|protocol| core::ServicePort {
-                name: Some(if *protocol == "UDP" { port_name(&port, protocol) } else { port.to_string() }),
-                port: number.into(),
-                protocol: Some((*protocol).into()),
-                // By name, so that old and new pods can have different numbers during an update.
-                target_port: Some(IntOrString::String(port_name(&port, protocol))),
-                ..Default::default()
-            }));
+        for (number, port) in service_ports(service) {
+            for protocol in protocols(&port, unit.ports[&port]) {
+                let mut label = if *protocol == "UDP" { port_name(&port, protocol) } else { port.to_string() };
+                if virtual_ports.contains_key(&number) {
+                    label = format!("{}-at-{number}", port_name(&port, protocol));
+                }
+                ports.push(core::ServicePort {
+                    name: Some(label),
+                    port: number.into(),
+                    protocol: Some((*protocol).into()),
+                    // By name, so that old and new pods can have different numbers during an update.
+                    target_port: Some(IntOrString::String(port_name(&port, protocol))),
+                    ..Default::default()
+                });
+            }
         }
-        let spec = core::ServiceSpec { selector: Some(keys::selector(name)), ports: Some(ports), ..Default::default() };
+        let spec = core::ServiceSpec {
+            selector: Some(keys::selector(name)),
+            ports: Some(ports),
+            cluster_ip: headless.then(|| "None".into()),
+            publish_not_ready_addresses: route_unready.then_some(true),
+            ..Default::default()
+        };
         if is_stateful(service) {
             let headless = core::ServiceSpec { cluster_ip: Some("None".into()), ..spec.clone() };
             let metadata = self.meta_of(name, "-pods");
             self.emit(Object::new(&core::Service { metadata, spec: Some(headless), status: None }));
         }
-        if unit.ports.is_empty() {
-            return;
-        }
+        let is_private = unit.run.has_own_network();
         let is_fixed = unit.ports.values().any(|port| port.number().is_some());
-        self.findings.differ([(is_fixed, "ports", "fixed ports are exposed on the Service, not on the nodes")]);
-        let mut object = core::Service { metadata: self.meta_of(name, ""), spec: Some(spec), status: None };
-        self.mesh_policies(name, service, &mut object);
-        self.emit(Object::new(&object));
+        self.findings.differ([
+            (is_fixed && !unit.run.is_sandboxed(), "ports", "fixed ports are exposed on the Service, not on the nodes"),
+            (is_private, "ports", "a Service leads only to declared ports, and names such as NAME-0 do not resolve"),
+            (*route_unready && !headless, "route_unready", "unready replicas get traffic even while others are ready"),
+        ]);
+        if *headless || !unit.ports.is_empty() {
+            let mut object = core::Service { metadata: self.meta_of(name, ""), spec: Some(spec), status: None };
+            self.mesh_policies(name, service, &mut object);
+            self.emit(Object::new(&object));
+        }
+        self.aliases(name, service);
         if let (Some(mesh), Some(_)) = (&self.spec.mesh, self.spec.mesh_member(name)) {
-            self.network_policy(name, service, mesh);
+            self.mesh_network_policy(name, service, mesh);
+        } else if !service.allow.is_empty() {
+            let has_http_rules = service.allow.iter().any(Allow::is_for_http);
+            self.findings.differ([
+                (true, "allow()", "only effective if the CNI plugin enforces NetworkPolicy"),
+                (has_http_rules, "allow(methods, paths)", "outside the mesh, the caller may send any request"),
+            ]);
+            self.network_policy(name, service, false);
         }
     }
 
-    /// Lets only the allowed callers connect. With Istio, which checks TCP itself, the policy is needed for UDP.
-    fn network_policy(&mut self, name: &ServiceName, service: &Service, mesh: &Mesh) {
+    /// Emits a CNAME for each alias. Unlike a second selector, it follows the switch of a blue/green update.
+    fn aliases(&mut self, name: &ServiceName, service: &Service) {
+        let namespace = self.namespace_of(name);
+        let full_name = format!("{}.{namespace}.svc.cluster.local", name.name());
+        for alias in &service.dns.aliases {
+            let mut others =
+                self.spec.services.iter().filter(|(other, _)| *other != name && other.namespace() == name.namespace());
+            if format!("{full_name}.").starts_with(&format!("{alias}.")) {
+                continue;
+            }
+            if Name::new(alias).is_err() || alias.starts_with(|first: char| first.is_ascii_digit()) {
+                self.findings.differs("aliases", "those that are not valid names of Services do not resolve");
+            } else if others.any(|(other, service)| other.name() == alias || service.dns.aliases.contains(alias)) {
+                self.findings
+                    .differs("aliases", format!("{alias} is skipped, because another service has this name too"));
+            } else {
+                let mut metadata = self.meta_of(name, "");
+                metadata.name = Some(alias.clone());
+                let spec = core::ServiceSpec {
+                    type_: Some("ExternalName".into()),
+                    external_name: Some(full_name.clone()),
+                    ..Default::default()
+                };
+                self.emit(Object::new(&core::Service { metadata, spec: Some(spec), status: None }));
+            }
+        }
+    }
+
+    /// Emits the policy of a member of the mesh. With Istio, which checks TCP itself, it is needed for UDP.
+    fn mesh_network_policy(&mut self, name: &ServiceName, service: &Service, mesh: &Mesh) {
         let has_istio = self.options.istio.is_some();
         let is_enforced = !mesh.permissive && !mesh.report_only;
         let has_http_rules = service.allow.iter().any(Allow::is_for_http);
@@ -92,9 +145,14 @@ impl Compiler<'_> {
         ]);
         let unit = &service.unit;
         let has_udp = unit.ports.iter().any(|(name, port)| protocols(name, *port).contains(&"UDP"));
-        if !is_enforced || has_istio && !has_udp {
-            return;
+        if is_enforced && (!has_istio || has_udp) {
+            self.network_policy(name, service, has_istio);
         }
+    }
+
+    /// Lets only the allowed callers connect to ports that are not published.
+    fn network_policy(&mut self, name: &ServiceName, service: &Service, has_istio: bool) {
+        let unit = &service.unit;
         let ports = |only: Option<&Name>| {
             let chosen = unit.ports.iter().filter(|(port, _)| only.is_none_or(|only| only == *port));
             let ports = chosen.flat_map(|(name, port)| {
@@ -122,6 +180,9 @@ impl Compiler<'_> {
                 keys::selector(caller)
             };
             ingress.push(rule(self.callers(self.namespace_of(caller), Some(labels)), port.as_ref()));
+        }
+        for port in unit.ports.keys().filter(|port| unit.published(port).is_some() && unit.is_public(port)) {
+            ingress.push(networking::NetworkPolicyIngressRule { from: None, ports: ports(Some(port)) });
         }
         if has_istio {
             let tcp = networking::NetworkPolicyPort { protocol: Some("TCP".into()), ..Default::default() };

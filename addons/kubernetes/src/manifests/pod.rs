@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::{is_stateful, short_hash};
-use super::network::{port_name, protocols, service_ports};
+use super::network::{port_name, protocols};
 use super::{Compiler, Object, SecretKind, keys, non_empty, quantity, seconds};
 
 /// The directories of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
@@ -20,13 +20,15 @@ pub(super) const DIRECTORIES: Directories = Directories {
     files: "/icefield/files",
 };
 
-/// A single-container pod under construction.
+/// A pod with one of its containers under construction.
 #[derive(Default)]
 pub(super) struct PodBuilder {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) spec: core::PodSpec,
     pub(super) container: core::Container,
+    /// True for a sidecar or an init step.
+    pub(super) is_task: bool,
 }
 
 impl Compiler<'_> {
@@ -37,24 +39,31 @@ impl Compiler<'_> {
         pod.labels.insert(keys::STACK.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
-        let replica_context =
-            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
-        let [(given, data), (_, other_data)] = replica_context;
-        let variables = self.environment(workload, given, &mut pod);
-        self.program(workload, &variables, &mut pod);
-        self.storage(workload, [&data, &other_data], &mut pod);
+        self.volumes(workload, &mut pod);
+        let variables = self.build_container(workload, &mut pod);
+        self.tasks(workload, &mut pod);
         self.probes(unit, &variables, &mut pod);
         self.resources(unit, &mut pod);
         self.lifecycle(workload, &mut pod);
         self.scheduling(workload, &mut pod);
         self.join_mesh(workload, &mut pod);
         self.account(name, &mut pod);
-        let PodBuilder { mut labels, annotations, mut spec, container } = pod;
+        let PodBuilder { mut labels, annotations, mut spec, container, is_task: _ } = pod;
         spec.containers = vec![container];
         labels.insert(keys::REVISION.into(), short_hash(&(&labels, &annotations, &spec)));
         let annotations = (!annotations.is_empty()).then_some(annotations);
         let metadata = ObjectMeta { labels: Some(labels), annotations, ..Default::default() };
         core::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+    }
+
+    /// Sets the container's variables, program and mounts. Returns the variables.
+    pub(super) fn build_container(&mut self, workload: &Workload<'_>, pod: &mut PodBuilder) -> Variables {
+        let [(given, data), (_, other_data)] =
+            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+        let variables = self.environment(workload, given, pod);
+        self.program(workload, &variables, pod);
+        self.storage(workload, [&data, &other_data], pod);
+        variables
     }
 
     /// Returns the facts of a synthetic replica. Each used service has one endpoint, which is its Service.
@@ -66,7 +75,7 @@ impl Compiler<'_> {
                 index: ReplicaIndex::MIN,
                 node: node("kubernetes"),
                 address: format!("{}.{}.svc", name.name(), self.namespace_of(name)),
-                ports: service_ports(&self.spec.services[name].unit),
+                ports: listening_ports(&self.spec.services[name].unit),
             };
             Some((written, vec![peer]))
         });
@@ -74,6 +83,7 @@ impl Compiler<'_> {
             index: ReplicaIndex::new(index),
             node: node(&format!("node-{index}")),
             address: "0.0.0.0",
+            ip: if index == 0 { "10.0.0.1" } else { "10.0.0.2" },
             ports: listening_ports(workload.unit),
             peers: peers.collect(),
         }
@@ -94,9 +104,12 @@ impl Compiler<'_> {
         let index = if has_index { "metadata.labels['apps.kubernetes.io/pod-index']" } else { "metadata.name" };
         let revision = format!("metadata.labels['{}']", keys::REVISION);
         let mut env = Vec::new();
-        for (name, path) in
-            [("ICEFIELD_INDEX", index), ("ICEFIELD_NODE", "spec.nodeName"), ("ICEFIELD_REVISION", &revision)]
-        {
+        let mut fields =
+            vec![("ICEFIELD_INDEX", index), ("ICEFIELD_NODE", "spec.nodeName"), ("ICEFIELD_REVISION", &revision)];
+        if unit.run.is_sandboxed() {
+            fields.push(("ICEFIELD_IP", "status.podIP"));
+        }
+        for (name, path) in fields {
             let field_ref = Some(core::ObjectFieldSelector { field_path: path.into(), api_version: None });
             env.push(variable_from(name, core::EnvVarSource { field_ref, ..Default::default() }));
             variables.values.insert(name.into(), format!("$({name})"));
@@ -140,24 +153,36 @@ impl Compiler<'_> {
             limits.insert(counterpart, quantity::amount(*amount));
         }
         let requests = limits.clone().into_iter().chain([("cpu".to_owned(), quantity::cpu(unit.cpu))]).collect();
-        pod.container.resources =
-            Some(core::ResourceRequirements { limits: Some(limits), requests: Some(requests), claims: None });
+        match unit.max_memory() {
+            Some(limit) => limits.insert("memory".into(), quantity::bytes(limit)),
+            None => limits.remove("memory"),
+        };
+        pod.container.resources = Some(core::ResourceRequirements {
+            limits: (!limits.is_empty()).then_some(limits),
+            requests: Some(requests),
+            claims: None,
+        });
         let ports = listening_ports(unit).into_iter().flat_map(|(name, number)| {
+            let publish = unit.published(&name).filter(|publish| publish.port.is_some());
             protocols(&name, unit.ports[&name]).iter().map(move |protocol| core::ContainerPort {
                 name: Some(port_name(&name, protocol)),
                 container_port: number.into(),
+                host_port: publish.and_then(|publish| publish.port).map(i32::from),
+                host_ip: publish.filter(|publish| publish.loopback).map(|_| "127.0.0.1".into()),
                 protocol: Some((*protocol).into()),
-                ..Default::default()
             })
         });
         let mut ports: Vec<_> = ports.collect();
-        // Two ports of a service may be published at one number, but a container lists each only once.
+        let is_dynamic =
+            unit.ports.keys().filter_map(|name| unit.published(name)).any(|publish| publish.port.is_none());
+        self.findings.differ([(is_dynamic, "publish", "a hostPort needs a number, so dynamic() publishes nothing")]);
+        // Two ports of a service may have one number, but a container lists each only once.
         ports.sort_by_key(|port| (port.container_port, port.protocol.clone()));
         if ports
             .windows(2)
             .any(|two| (two[0].container_port, &two[0].protocol) == (two[1].container_port, &two[1].protocol))
         {
-            self.findings.reject("publish", "two ports have the same number in the container");
+            self.findings.reject("ports", "two ports have the same number in the container");
         }
         pod.container.ports = non_empty(ports);
     }
@@ -175,6 +200,7 @@ impl Compiler<'_> {
             process: _,
             cpu: _,
             memory: _,
+            memory_limit: _,
             autosize: _,
             resources: _,
             volumes: _,

@@ -41,6 +41,9 @@ impl Compiler<'_> {
             Run::Gateway {} | Run::Mesh {} => {}
         }
         self.process(workload, variables, pod);
+        if let Run::Container(container) = &unit.run {
+            self.container_options(&container.options, pod);
+        }
     }
 
     fn container(&mut self, workload: &Workload<'_>, container: &Container, pod: &mut PodBuilder) {
@@ -56,6 +59,11 @@ impl Compiler<'_> {
             entrypoint: _,
             user: _,
             publish: _,
+            image_volumes: _,
+            ignore_healthcheck: _,
+            options: _,
+            init_steps: _,
+            sidecars: _,
             mounts: _,
             tmpfs: _,
             stored: _,

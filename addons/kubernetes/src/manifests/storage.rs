@@ -6,7 +6,8 @@ use icefield_platforms::PackageFile;
 use icefield_platforms::workload::{Workload, WorkloadKind, render_for_all};
 use icefield_spec::template::TemplateData;
 use icefield_spec::{
-    Bytes, ContainerMount, FileContent, FileMode, Name, Package, Run, ServiceName, Unit, VolumeSource,
+    BindMount, BindUpload, Bytes, ContainerMount, FileContent, FileMode, Name, Package, Run, ServiceName, Unit,
+    VolumeSource,
 };
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1 as core;
@@ -21,7 +22,11 @@ const DEFAULT_SIZE: Bytes = Bytes::new(1 << 30);
 
 impl PodBuilder {
     pub(super) fn add_volume(&mut self, name: &str, source: core::Volume) {
-        self.spec.volumes.get_or_insert_default().push(core::Volume { name: name.into(), ..source });
+        let volumes = self.spec.volumes.get_or_insert_default();
+        let volume = core::Volume { name: name.into(), ..source };
+        if !volumes.contains(&volume) {
+            volumes.push(volume);
+        }
     }
 
     pub(super) fn mount(&mut self, volume: &str, path: &str, sub_path: Option<String>, is_read_only: bool) {
@@ -35,8 +40,9 @@ impl PodBuilder {
     }
 
     /// Adds a volume for one path, and mounts it there.
-    fn attach(&mut self, path: &str, source: core::Volume, sub_path: Option<String>, is_read_only: bool) {
-        let name = format!("at-{}", short_hash(&path));
+    pub(super) fn attach(&mut self, path: &str, source: core::Volume, sub_path: Option<String>, is_read_only: bool) {
+        let hash = if self.is_task { short_hash(&(&self.container.name, path)) } else { short_hash(&path) };
+        let name = format!("at-{hash}");
         self.add_volume(&name, source);
         self.mount(&name, path, sub_path, is_read_only);
     }
@@ -69,28 +75,50 @@ fn claim(metadata: ObjectMeta, size: Option<Bytes>) -> core::PersistentVolumeCla
 }
 
 impl Compiler<'_> {
-    pub(super) fn storage(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodBuilder) {
-        let Workload { name, unit, .. } = *workload;
-        for (volume, declared) in &unit.volumes {
+    /// Adds the unit's persistent volumes to the pod.
+    pub(super) fn volumes(&mut self, workload: &Workload<'_>, pod: &mut PodBuilder) {
+        for (volume, declared) in &workload.unit.volumes {
             if let Some(source) = self.volume_source(workload, volume, declared) {
                 pod.add_volume(volume.as_str(), source);
             }
-            workload
-                .mount_points(volume, &DIRECTORIES)
-                .iter()
-                .for_each(|path| pod.mount(volume.as_str(), path, None, false));
+        }
+    }
+
+    fn declared_mount(&mut self, name: &ServiceName, path: &str, mount: &ContainerMount, pod: &mut PodBuilder) {
+        match mount {
+            ContainerMount::Volume(mount) if mount.is_restricted() => {
+                pod.mount(mount.volume.as_str(), path, mount.subpath.clone(), mount.read_only);
+            }
+            ContainerMount::Volume(_) => {}
+            ContainerMount::Scratch { name } => {
+                let volume = format!("scratch-{}", short_hash(name));
+                pod.add_volume(&volume, core::Volume { empty_dir: Some(Default::default()), ..Default::default() });
+                pod.mount(&volume, path, None, false);
+            }
+            ContainerMount::Bind(BindMount { upload: Some(BindUpload { package, subpath, volume: None }), .. }) => {
+                self.mount_package(name, package, path, subpath.clone(), pod);
+            }
+            ContainerMount::Bind(_) => {
+                self.findings.reject("bind()", "a writable one needs Icefield's agents; use a volume")
+            }
+            ContainerMount::Package { package } => self.mount_package(name, package, path, None, pod),
+            ContainerMount::Node { path: from, writable } => pod.attach(path, host_path(from, ""), None, !writable),
+        }
+    }
+
+    /// Adds the mounts of the container.
+    pub(super) fn storage(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodBuilder) {
+        let Workload { name, unit, .. } = *workload;
+        for volume in unit.volumes.keys() {
+            for path in workload.mount_points(volume, &DIRECTORIES) {
+                pod.mount(volume.as_str(), &path, None, false);
+            }
         }
         match &unit.run {
-            Run::Package { package, .. } => self.mount_package(name, package, DIRECTORIES.package, pod),
+            Run::Package { package, .. } => self.mount_package(name, package, DIRECTORIES.package, None, pod),
             Run::Container(container) => {
                 for (path, mount) in &container.mounts {
-                    match mount {
-                        ContainerMount::Volume { .. } => {}
-                        ContainerMount::Package { package } => self.mount_package(name, package, path, pod),
-                        ContainerMount::Node { path: from, writable } => {
-                            pod.attach(path, host_path(from, ""), None, !writable)
-                        }
-                    }
+                    self.declared_mount(name, path, mount, pod);
                 }
                 container.tmpfs.iter().for_each(|path| pod.add_empty_directory(path, true));
             }
@@ -100,7 +128,9 @@ impl Compiler<'_> {
         if (unit.process.private_tmp || unit.run.closures().is_some_and(|built| !built.is_empty())) && !has_tmp {
             pod.add_empty_directory("/tmp", false);
         }
-        self.files(workload, data, pod);
+        if !pod.is_task {
+            self.files(workload, data, pod);
+        }
         let endpoints = unit.uses.iter().map(|used| PackageFile {
             path: format!("{}.json", used.file_name()),
             bytes: serde_json::to_vec(data[0].endpoints.get(used).map_or(&[][..], Vec::as_slice)).unwrap_or_default(),
@@ -120,6 +150,9 @@ impl Compiler<'_> {
         declared: &icefield_spec::Volume,
     ) -> Option<core::Volume> {
         let name = workload.name;
+        if let Some(shared) = &declared.shared {
+            return Some(self.shared_claim(name, shared));
+        }
         match (&declared.source, workload.kind) {
             (VolumeSource::Host, WorkloadKind::Service(service)) if service.daemon => {
                 let path = format!("/var/lib/icefield/pods/{}/{}/{volume}", self.namespace_of(name), name.name());
@@ -151,17 +184,39 @@ impl Compiler<'_> {
         }
     }
 
+    /// Emits the claim of a shared volume, with the largest size that its users declare.
+    fn shared_claim(&mut self, user: &ServiceName, shared: &Name) -> core::Volume {
+        self.findings.differs("volume(shared)", "the default StorageClass must support ReadWriteMany");
+        let units = self.spec.units().filter(|(name, _)| name.namespace() == user.namespace());
+        let volumes =
+            units.flat_map(|(_, unit)| unit.volumes.values()).filter(|volume| volume.shared.as_ref() == Some(shared));
+        // No other claim has a dot in its name.
+        let name = format!("{shared}.shared");
+        let mut object =
+            claim(self.meta(Some(self.namespace_of(user)), &name), volumes.filter_map(|volume| volume.size).max());
+        object.spec.get_or_insert_default().access_modes = Some(vec!["ReadWriteMany".into()]);
+        self.emit_shared(Object::new(&object));
+        claimed(name)
+    }
+
     /// Returns the claims that each replica of a StatefulSet gets.
     pub(super) fn claims(&self, unit: &Unit) -> Vec<core::PersistentVolumeClaim> {
-        let own = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
+        let own = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host() && volume.shared.is_none());
         own.map(|(name, volume)| claim(ObjectMeta { name: Some(name.to_string()), ..Default::default() }, volume.size))
             .collect()
     }
 
-    fn mount_package(&mut self, name: &ServiceName, package: &Package, path: &str, pod: &mut PodBuilder) {
+    fn mount_package(
+        &mut self,
+        name: &ServiceName,
+        package: &Package,
+        path: &str,
+        subpath: Option<String>,
+        pod: &mut PodBuilder,
+    ) {
         let files = Workload::files(package, &self.options.packages, &mut self.findings);
         let source = self.config_map(name, files, 0o444);
-        pod.attach(path, source, None, true);
+        pod.attach(path, source, subpath, true);
     }
 
     /// Mounts each file by itself, so that the rest of its directory stays visible.

@@ -143,6 +143,7 @@ pub(super) struct VolumeRequest {
 pub(super) struct VolumeMount {
     pub(super) volume: String,
     pub(super) destination: String,
+    pub(super) read_only: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize)]
@@ -210,6 +211,8 @@ pub(super) struct Resources {
     pub(super) cpu: u64,
     #[serde(rename = "MemoryMB")]
     pub(super) memory_mb: u64,
+    #[serde(rename = "MemoryMaxMB", skip_serializing_if = "Option::is_none")]
+    pub(super) memory_max_mb: Option<u64>,
     pub(super) devices: Vec<RequestedDevice>,
 }
 

@@ -1,6 +1,7 @@
 //! Compiles a spec to Nomad jobs: one per service or job, each with one group and one main task.
 
 mod api;
+mod docker;
 mod task;
 
 use icefield_platforms::workload::{
@@ -8,7 +9,8 @@ use icefield_platforms::workload::{
 };
 use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
 use icefield_spec::{
-    Condition, Health, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
+    Condition, Health, Millis, Name, Probe, ResolvedSpec, Rules, Service, ServiceDns, ServiceName, Spec, Strategy,
+    Unit, Wait,
 };
 
 pub use self::api::{Job, PeriodicConfig};
@@ -174,12 +176,19 @@ impl JobWriter<'_> {
         let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_backoff)).max(5_000_000_000);
         group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
         self.findings.differ([
+            (restart.only_on_failure, "restart", "replicas are also restarted after a successful exit"),
             (
                 !restart.is_default(),
                 "restart",
                 "the backoff is constant, and a replica that exhausts its attempts is rescheduled",
             ),
             (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
+            (
+                service.dns != ServiceDns::default(),
+                "aliases, headless, route_unready, virtual_ports",
+                "services have neither DNS names nor virtual addresses",
+            ),
+            (!service.allow.is_empty() && self.spec.mesh.is_none(), "allow()", "calls are NOT CHECKED"),
             (service.metrics.is_some(), "metrics", "the service's metrics are not scraped"),
             (service.daemon, "update", "Nomad's defaults for system jobs apply"),
             (update.max_surge > 0, "max_surge", "old replicas stop before new ones start"),
@@ -261,11 +270,23 @@ impl JobWriter<'_> {
     /// Allocates the ports, and registers each as a Nomad service with its health checks.
     fn ports(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
         let unit = workload.unit;
-        let inner = has_own_network(&unit.run).then(|| listening_ports(unit));
+        let inner = unit.run.has_own_network().then(|| listening_ports(unit));
         let mut network = api::NetworkResource::default();
-        for (name, port) in &unit.ports {
+        let effect =
+            "there is no cluster network: all declared ports are open on the node, and no others are reachable";
+        self.findings.differ([(inner.is_some(), "ports", effect)]);
+        for name in unit.ports.keys() {
+            match unit.published(name) {
+                Some(publish) if publish.loopback => {
+                    self.findings.reject("publish", "a port on loopback would be open to all")
+                }
+                Some(publish) if publish.port != node_port(unit, name) => {
+                    self.findings.differs("publish", "dynamic() publishes a fixed port under its own number")
+                }
+                _ => {}
+            }
             let to = inner.as_ref().map_or(0, |inner| inner[name]);
-            let asked = api::Port { label: port_label(name), value: port.number().unwrap_or(0), to };
+            let asked = api::Port { label: port_label(name), value: node_port(unit, name).unwrap_or(0), to };
             if asked.value == 0 { &mut network.dynamic_ports } else { &mut network.reserved_ports }.push(asked);
             let is_for_port = |check: &&Health| check.probe.port() == Some(name);
             let mut checks: Vec<_> = unit.health.iter().filter(is_for_port).map(|check| self.check(check)).collect();
@@ -326,8 +347,9 @@ impl JobWriter<'_> {
     }
 }
 
-fn has_own_network(run: &Run) -> bool {
-    matches!(run, Run::Container(container) if !container.host_network)
+/// Returns the fixed number of a port on its node. Nomad has no cluster network, so unpublished ports are there too.
+fn node_port(unit: &Unit, name: &Name) -> Option<u16> {
+    unit.published(name).and_then(|publish| publish.port).or(unit.ports.get(name)?.number())
 }
 
 /// Returns the label of a port, which becomes part of the names of variables.

@@ -6,10 +6,11 @@ use icefield_platforms::workload::{
     Directories, ReplicaFacts, Variables, Workload, closure, listening_ports, render_for_all,
 };
 use icefield_spec::template::{Peer, TemplateData};
-use icefield_spec::{Container, ContainerMount, FileContent, Image, Name, Package, ReplicaIndex, Revision, Run, Unit};
-use serde_json::{Value, json};
+use icefield_spec::{FileContent, MemoryLimit, Name, Package, ReplicaIndex, Revision, Run, Unit};
+use serde_json::json;
 
-use super::{JobWriter, api, has_own_network, job_id, nanos, port_label};
+use super::docker::{add_mount, bind};
+use super::{JobWriter, api, job_id, nanos, node_port, port_label};
 
 /// The directories of a task, as the drivers `docker` and `exec` show them.
 const DIRECTORIES: Directories = Directories {
@@ -37,16 +38,26 @@ fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
 }
 
-fn bind(source: &str, target: &str, is_read_only: bool) -> Value {
-    json!({ "type": "bind", "source": source, "target": target, "readonly": is_read_only })
-}
-
 impl JobWriter<'_> {
     pub(super) fn tasks(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
-        let unit = workload.unit;
+        let unit = &self.with_node_ports(workload);
+        let workload = &Workload { unit, ..*workload };
+        match unit.memory_limit {
+            Some(MemoryLimit::AtMost(_)) => {
+                self.findings.differs("memory_limit", "needs memory oversubscription in Nomad's scheduler settings")
+            }
+            Some(MemoryLimit::Unlimited) => {
+                self.findings.differs("memory_limit", "tasks are LIMITED to their request; give the limit a size")
+            }
+            None => {}
+        }
         let resources = api::Resources {
             cpu: unit.cpu.millis().max(1),
             memory_mb: unit.memory.get().div_ceil(1 << 20).max(10),
+            memory_max_mb: unit
+                .memory_limit
+                .and_then(MemoryLimit::bytes)
+                .map(|limit| limit.get().div_ceil(1 << 20).max(10)),
             devices: Vec::new(),
         };
         let mut task = api::Task {
@@ -81,6 +92,12 @@ impl JobWriter<'_> {
             group.volumes.insert("nix".into(), store);
         }
         for (name, volume) in &unit.volumes {
+            if volume.shared.is_some() {
+                self.findings.reject(
+                    "volume(shared)",
+                    "only Icefield's servers place the users of a volume together; use nfs()",
+                );
+            }
             let source = format!("{}-{name}", job_id(&self.spec.cluster, workload.name));
             self.findings.differs("volumes", format!("create the dynamic host volume {source}, one per replica"));
             let request = api::VolumeRequest {
@@ -92,19 +109,34 @@ impl JobWriter<'_> {
             };
             group.volumes.insert(name.to_string(), request);
             let mounts = workload.mount_points(name, &DIRECTORIES).into_iter();
-            task.volume_mounts
-                .extend(mounts.map(|destination| api::VolumeMount { volume: name.to_string(), destination }));
+            task.volume_mounts.extend(mounts.map(|destination| api::VolumeMount {
+                volume: name.to_string(),
+                destination,
+                read_only: false,
+            }));
         }
         group.tasks.push(task);
+    }
+
+    /// Returns the unit with the node's side of the ports that it uses, which its `$NAME_PORT` variables must have.
+    fn with_node_ports(&self, workload: &Workload<'_>) -> Unit {
+        let mut unit = workload.unit.clone();
+        for (used, ports) in &mut unit.used_ports {
+            let Some(peer) = workload.peer(self.spec, used) else { continue };
+            for (name, number) in ports {
+                *number = node_port(&self.spec.services[peer].unit, name).unwrap_or(*number);
+            }
+        }
+        unit
     }
 
     /// Returns a synthetic replica in which every Nomad-assigned value varies with `index`.
     fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
         let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
-        let is_inside = has_own_network(&workload.unit.run);
+        let is_inside = workload.unit.run.has_own_network();
         let address = ["10.0.0.1", "10.0.0.2"][usize::from(index)];
         let on_node = |unit: &Unit| -> BTreeMap<Name, u16> {
-            unit.ports.iter().map(|(name, port)| (name.clone(), port.number().unwrap_or(20_000 + index))).collect()
+            unit.ports.keys().map(|name| (name.clone(), node_port(unit, name).unwrap_or(20_000 + index))).collect()
         };
         let peers = workload.unit.peers().into_iter().filter_map(|written| {
             let ports = on_node(&self.spec.services[workload.peer(self.spec, &written)?].unit);
@@ -115,6 +147,7 @@ impl JobWriter<'_> {
             index: ReplicaIndex::new(index.into()),
             node: node.clone(),
             address: if is_inside { "0.0.0.0" } else { address },
+            ip: address,
             ports: if is_inside { listening_ports(workload.unit) } else { on_node(workload.unit) },
         }
     }
@@ -131,7 +164,10 @@ impl JobWriter<'_> {
         set("ICEFIELD_INDEX", "${NOMAD_ALLOC_INDEX}".into());
         set("ICEFIELD_NODE", "${node.unique.name}".into());
         set("ICEFIELD_REVISION", unit.revision().to_string());
-        if !has_own_network(&unit.run) {
+        if unit.run.is_sandboxed() {
+            set("ICEFIELD_IP", "${attr.unique.network.ip-address}".into());
+        }
+        if !unit.run.has_own_network() {
             set("ICEFIELD_ADDRESS", "${attr.unique.network.ip-address}".into());
         }
         for label in unit.ports.keys().map(port_label) {
@@ -199,7 +235,7 @@ impl JobWriter<'_> {
         }
     }
 
-    fn package(&mut self, package: &Package, directory: &str, task: &mut api::Task) {
+    pub(super) fn package(&mut self, package: &Package, directory: &str, task: &mut api::Task) {
         for file in Workload::files(package, self.packages, &mut self.findings) {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
                 return self.findings.reject("directory()", format!("cannot embed binary file {} in a job", file.path));
@@ -267,12 +303,16 @@ impl JobWriter<'_> {
                 if let Some(program) = words.first_mut().filter(|program| !program.starts_with('/')) {
                     *program = format!("{path}/{}{program}", if program.contains('/') { "" } else { "bin/" });
                 }
-                task.volume_mounts.push(api::VolumeMount { volume: "nix".into(), destination: "/nix".into() });
+                task.volume_mounts.push(api::VolumeMount {
+                    volume: "nix".into(),
+                    destination: "/nix".into(),
+                    read_only: true,
+                });
                 before = Some(api::Task {
                     name: "nix-store-realise".into(),
                     driver: "raw_exec",
                     config: [("command", "nix-store".into()), ("args", json!(["--realise", path]))].into(),
-                    resources: api::Resources { cpu: 100, memory_mb: 256, devices: Vec::new() },
+                    resources: api::Resources { cpu: 100, memory_mb: 256, ..Default::default() },
                     lifecycle: Some(api::TaskLifecycle { hook: "prestart" }),
                     ..Default::default()
                 });
@@ -284,53 +324,5 @@ impl JobWriter<'_> {
         let (command, args) = words.split_first()?;
         task.config.extend([("command", json!(command)), ("args", json!(args))]);
         before
-    }
-
-    fn container(&mut self, unit: &Unit, container: &Container, variables: &Variables, task: &mut api::Task) {
-        let expand = |words: &[String]| words.iter().map(|word| variables.expand(word)).collect::<Value>();
-        let Image::Registry(image) = &container.image else {
-            return self
-                .findings
-                .reject("image", "clients only pull images from registries; push the image and use its reference");
-        };
-        self.findings.differ([
-            (container.credentials.is_some(), "credentials", "the Docker credentials of the Nomad clients apply"),
-            (container.vm.is_some(), "isolation = \"vm\"", "Docker needs Kata Containers as the runtime kata"),
-        ]);
-        task.driver = "docker";
-        task.user = container.user.clone().unwrap_or_default();
-        let devices = container.devices.iter().map(|path| json!({ "host_path": path, "container_path": path }));
-        let settings = [
-            Some(("image", json!(image))),
-            Some(("args", expand(&container.command))),
-            container.entrypoint.as_deref().map(|words| ("entrypoint", expand(words))),
-            Some(match container.host_network {
-                true => ("network_mode", json!("host")),
-                false => ("ports", unit.ports.keys().map(port_label).collect()),
-            }),
-            container.init.then_some(("init", Value::Bool(true))),
-            unit.process.read_only_root.then_some(("readonly_rootfs", Value::Bool(true))),
-            container.vm.as_ref().map(|_| ("runtime", json!("kata"))),
-            (!container.devices.is_empty()).then(|| ("devices", devices.collect())),
-        ];
-        task.config.extend(settings.into_iter().flatten());
-        container.tmpfs.iter().for_each(|path| add_mount(task, json!({ "type": "tmpfs", "target": path })));
-        for (number, (path, mount)) in container.mounts.iter().enumerate() {
-            match mount {
-                ContainerMount::Volume { .. } => {}
-                ContainerMount::Package { package } => {
-                    let directory = format!("local/directory-{number}");
-                    self.package(package, &directory, task);
-                    add_mount(task, bind(&directory, path, true));
-                }
-                ContainerMount::Node { path: source, writable } => add_mount(task, bind(source, path, !writable)),
-            }
-        }
-    }
-}
-
-fn add_mount(task: &mut api::Task, mount: Value) {
-    if let Value::Array(mounts) = task.config.entry("mount").or_insert(json!([])) {
-        mounts.push(mount);
     }
 }

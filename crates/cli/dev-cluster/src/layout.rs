@@ -212,6 +212,13 @@ impl Layout {
             if entry.file_type()?.is_dir() {
                 // The stores of builds are read-only.
                 icefield_gitops::remove_tree(&entry.path());
+                if entry.path().exists() && !rustix::process::geteuid().is_root() {
+                    // Files in the volumes of containers belong to subordinate users. What remains is reported below.
+                    let _ = std::process::Command::new("podman")
+                        .args(["unshare", "rm", "-rf", "--one-file-system", "--"])
+                        .arg(entry.path())
+                        .output();
+                }
             } else {
                 fs::remove_file(entry.path())?;
             }

@@ -37,6 +37,14 @@ impl DevSecrets {
         Ok(Self { given })
     }
 
+    /// Adds values for the secrets without a namespace that were not given.
+    pub fn with_defaults(mut self, defaults: &BTreeMap<Name, SecretValue>) -> Self {
+        for (name, value) in defaults {
+            self.given.entry((None, name.clone())).or_insert_with(|| value.clone());
+        }
+        self
+    }
+
     /// Sets the secrets that were given. It is done once, so values that a user sets later stay.
     pub async fn set_provided(&self, client: &Client) -> Result<(), ClientError> {
         for ((namespace, name), value) in &self.given {

@@ -98,6 +98,9 @@ pub(crate) fn command(name: &str) -> Result<process::Command, CommandError> {
             .hint(format!("in a checkout of Icefield, run: cargo install --locked --path addons/{name}"))
     })?;
     let mut command = process::Command::new(path);
+    if let Some(input) = crate::stdin::replay()? {
+        command.stdin(input);
+    }
     // Not `own_binary`: its fallback in /proc would lead to the add-on after `exec`.
     if let Ok(own) = std::env::current_exe() {
         command.env(ICEFIELD, own);

@@ -39,6 +39,19 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
     Ok(LoginFile::load()?.map(LoginFile::client))
 }
 
+/// True if the selected cluster is one that `icefield dev` runs from `file`.
+pub(crate) fn is_dev_source(cluster: &ClusterArgs, file: &Path) -> Result<bool, CommandError> {
+    let client = require(cluster)?;
+    if !is_dev_cluster(&client) {
+        return Ok(false);
+    }
+    let servers = client.servers();
+    Ok(Registry::open()?
+        .running()
+        .iter()
+        .any(|running| running.file == file && running.urls().iter().any(|url| servers.contains(url))))
+}
+
 impl Connector for ClusterArgs {
     fn connect(&self) -> Result<Option<Client>, CommandError> {
         find(self)

@@ -12,6 +12,7 @@ mod build_view;
 mod cli;
 mod command_groups;
 mod commands;
+mod compose;
 pub mod connect;
 pub mod daemon;
 mod dev;
@@ -28,6 +29,7 @@ pub mod render;
 mod saved_plan;
 mod selection;
 mod source;
+mod stdin;
 mod system_changes;
 mod uploaded_files;
 

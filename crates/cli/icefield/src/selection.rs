@@ -36,6 +36,7 @@ impl Selection {
         let source = Source::find(source)?;
         let mut file = source.load()?.spec;
         // Files must be packed before they can be compared with the applied spec.
+        packages::upload_binds(&mut file, source.directory())?;
         packages::pack(&mut file, source.directory())?;
         let client = connect::require(cluster)?;
         let runtime = connect::runtime()?;
@@ -142,14 +143,17 @@ fn without_builds(mut spec: Spec) -> Spec {
         base.system = None;
     }
     spec.log_sinks.values_mut().for_each(|sink| sink.secrets.clear());
+    // The default deadline depends on the image.
+    for service in spec.services.values_mut().filter(|service| service.unit.run.containers().next().is_some()) {
+        service.update.deadline = Default::default();
+    }
     let units = spec.services.values_mut().map(|service| &mut service.unit);
     for unit in units.chain(spec.jobs.values_mut().map(|job| &mut job.unit)) {
         if let Some(closures) = unit.run.closures_mut() {
             *closures = Default::default();
         }
-        if let icefield_spec::Run::Container(container) = &mut unit.run {
-            container.stored = None;
-        }
+        unit.run.for_each_container_mut(|container| container.stored = None);
+        icefield_build::remove_image_volumes(unit);
     }
     spec
 }

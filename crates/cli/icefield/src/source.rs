@@ -6,12 +6,13 @@ use std::process::Command;
 
 use icefield_command::paint::{mark_colours, style};
 use icefield_command::{CommandError, ROOT_FILE};
+use icefield_compose::notes::Severity;
 use icefield_infra::Infrastructure;
 use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
 use icefield_spec::{Problem, Spec};
 
 use crate::args::SourceArgs;
-use crate::commands::find_compose_file;
+use crate::compose::{ComposeArgs, ComposeProject, ProjectSecrets, read_secrets};
 use crate::output;
 
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
@@ -26,6 +27,8 @@ pub(crate) struct Source {
     team: Option<TeamContext>,
     /// The contents of a generated file, which is not on disk.
     text: Option<String>,
+    /// The Compose project from which each evaluation generates the file, and its name.
+    compose: Option<(ComposeProject, String)>,
 }
 
 /// A source that was evaluated without errors.
@@ -37,6 +40,8 @@ pub(crate) struct Evaluated {
     pub(crate) infrastructure: Infrastructure,
     /// Every file that was read.
     pub(crate) files: Vec<PathBuf>,
+    /// The secrets that a Compose project provides.
+    pub(crate) secrets: ProjectSecrets,
 }
 
 /// The errors of a source.
@@ -59,27 +64,54 @@ impl Source {
         };
         let metadata = fs::metadata(given).map_err(|error| missing(given, &error))?;
         let path = if metadata.is_dir() { given.join(ROOT_FILE) } else { given.clone() };
-        if let Some(compose) = find_compose_file(given)
-            && (!metadata.is_dir() || !path.exists())
-        {
-            let out = compose.with_file_name(ROOT_FILE);
-            return Err(CommandError::new(format!("{} is not an Icefield config", compose.display())).hint(format!(
-                "icefield import {} --out {}",
-                compose.display(),
-                out.display()
-            )));
+        if ComposeArgs::default().selects(given) {
+            let out = path.with_file_name(ROOT_FILE);
+            return Err(CommandError::new(format!("{} is not an Icefield config", given.display()))
+                .cause("this command, or one of its options, does not take a Compose project")
+                .hint(format!("icefield import {} --out {}", given.display(), out.display())));
         }
         if metadata.is_dir() && !path.exists() {
             return Err(CommandError::new(format!("{} is a directory without {ROOT_FILE}", given.display()))
                 .hint("pass a file, or a directory that contains one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
-        Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
+        Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None, compose: None })
+    }
+
+    /// Like [`Self::find`], but also accepts a Compose project.
+    pub(crate) fn find_project(arguments: &SourceArgs, compose: &ComposeArgs) -> Result<Self, CommandError> {
+        if !compose.selects(&arguments.file) {
+            if compose.is_given() {
+                return Err(
+                    CommandError::new("these options only apply to Compose projects").hint("name the Compose file")
+                );
+            }
+            return Self::find(arguments);
+        }
+        let project = ComposeProject::new(&arguments.file, compose, variables(&arguments.define)?)?;
+        let conversion = project.convert(&project.files())?;
+        let path = conversion.root.join(format!("{}.compose.star", conversion.name));
+        Ok(Self { path, variables: BTreeMap::new(), team: None, text: None, compose: Some((project, conversion.name)) })
+    }
+
+    /// Creates a source from generated Starlark, whose paths are relative to `directory`.
+    pub(crate) fn generated(directory: &Path, text: String) -> Self {
+        Self::from_commit(directory, Some(text), BTreeMap::new())
+    }
+
+    /// Returns the name of the Compose project, if the source is one.
+    pub(crate) fn project_name(&self) -> Option<&str> {
+        self.compose.as_ref().map(|(_, name)| name.as_str())
+    }
+
+    /// Returns the path to show in messages: the file, or the directory of a Compose project.
+    pub(crate) fn origin(&self) -> &Path {
+        self.compose.as_ref().map_or(&self.path, |(project, _)| project.directory())
     }
 
     /// Creates a source from a checked-out commit. `text`, if given, replaces the config file's contents.
     pub(crate) fn from_commit(directory: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
-        Self { path: directory.join(ROOT_FILE), variables, team: None, text }
+        Self { path: directory.join(ROOT_FILE), variables, team: None, text, compose: None }
     }
 
     /// Sets a variable, unless the command line has.
@@ -105,6 +137,9 @@ impl Source {
 
     /// Evaluates the file: JSON in this process, Starlark in its own process.
     pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
+        if let Some((project, name)) = &self.compose {
+            return self.evaluate_compose(project, name);
+        }
         if self.text.is_none() && self.is_json()? {
             return self.read_json();
         }
@@ -133,7 +168,39 @@ impl Source {
         if !text.is_empty() {
             output::print_to_stderr(&format!("{}\n", text.trim_end()));
         }
-        Ok(Ok(Evaluated { spec, infrastructure, files }))
+        Ok(Ok(Evaluated { spec, infrastructure, files, secrets: ProjectSecrets::new() }))
+    }
+
+    fn evaluate_compose(
+        &self,
+        project: &ComposeProject,
+        name: &str,
+    ) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
+        let directory = project.files();
+        let converted =
+            project.convert(&directory).and_then(|conversion| Ok((read_secrets(&conversion, &directory)?, conversion)));
+        let files = directory.into_accessed();
+        let (secrets, conversion) = match converted {
+            Ok(converted) => converted,
+            Err(error) => return Ok(Err(SourceErrors { text: error.text(), count: 1, files })),
+        };
+        if conversion.root != self.directory() {
+            return Err(
+                CommandError::new("the project now uses other parent directories").hint("restart `icefield dev`")
+            );
+        }
+        let notes = &conversion.notes;
+        output::print_to_stderr(&notes.section(Severity::Changed));
+        if notes.is_blocking() {
+            let hint = "hint: change these settings in an override file, or run `icefield import` and edit its output";
+            let text = notes.section(Severity::Blocking) + hint;
+            return Ok(Err(SourceErrors { text, count: notes.lines(Severity::Blocking).len(), files }));
+        }
+        let text = if self.team.is_some() { conversion.workloads } else { conversion.starlark(name) };
+        Ok(match (Self { text: Some(text), compose: None, ..self.clone() }).evaluate()? {
+            Ok(evaluated) => Ok(Evaluated { files, secrets, ..evaluated }),
+            Err(errors) => Err(SourceErrors { files, ..errors }),
+        })
     }
 
     /// Evaluates the file. Errors are shown on stderr and counted in the returned error.
@@ -142,7 +209,7 @@ impl Source {
             output::print_to_stderr(&format!("{}\n", errors.text.trim_end()));
             let many = if errors.count == 1 { "one error" } else { "errors" };
             let number = if errors.count == 1 { String::new() } else { format!("{} ", errors.count) };
-            CommandError::new(format!("{} has {number}{many}", self.path.display()))
+            CommandError::new(format!("{} has {number}{many}", self.origin().display()))
         })
     }
 
@@ -183,13 +250,23 @@ impl Source {
             Err(error) => Problem::new("", error.to_string()).into(),
             // The servers validate it together with the other stacks.
             Ok(spec) if self.team.is_some() => {
-                return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
+                return Ok(Ok(Evaluated {
+                    spec,
+                    infrastructure: Infrastructure::default(),
+                    files,
+                    secrets: ProjectSecrets::new(),
+                }));
             }
             Ok(mut spec) => {
                 let mut problems = crate::template_worker().check(&mut spec);
                 problems.append(spec.validate());
                 if problems.is_empty() {
-                    return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
+                    return Ok(Ok(Evaluated {
+                        spec,
+                        infrastructure: Infrastructure::default(),
+                        files,
+                        secrets: ProjectSecrets::new(),
+                    }));
                 }
                 problems
             }

@@ -8,6 +8,7 @@
 //! - [`reconcile`] decides from both what must happen next.
 //! - [`view`] turns state and observations into the API's responses.
 //! - [`access`] decides which requests a client may make.
+//! - [`network`] derives each node's view of the cluster network from the state.
 //! - `catalog` lists the endpoints of all services, with the changes since an earlier list.
 //! - `rate_limit` limits the rate of events.
 //!
@@ -24,6 +25,7 @@ mod catalog;
 mod changed_keys;
 mod count;
 mod endpoint_table;
+pub mod network;
 pub mod observe;
 mod rate_limit;
 pub mod reconcile;

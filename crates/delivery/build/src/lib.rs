@@ -8,5 +8,7 @@ mod images;
 pub mod packages;
 mod pipeline;
 pub mod pool_image;
+mod volume_key;
 
+pub use images::remove_image_volumes;
 pub use pipeline::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments};

@@ -14,6 +14,7 @@ use icefield_nix::{
 use icefield_spec::{Millis, Spec};
 
 use crate::images::ImageSources;
+use crate::packages::binds::{self, LiveBinds};
 use crate::{images, packages};
 
 /// The settings of a build.
@@ -51,6 +52,8 @@ pub struct BuildOptions {
     pub sandboxed: bool,
     /// True to evaluate without building.
     pub evaluate_only: bool,
+    /// True if the nodes mount each `bind()` from the project directory, as those of `icefield dev` do.
+    pub live_binds: bool,
 }
 
 /// Returns the arguments that pass `nix` on to another `icefield` process.
@@ -144,6 +147,7 @@ impl BuildOptions {
             private_files: Vec::new(),
             sandboxed: false,
             evaluate_only: false,
+            live_binds: false,
         }
     }
 
@@ -202,7 +206,14 @@ impl BuildOptions {
         if self.evaluate_only {
             return self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix));
         }
+        let live = if self.live_binds {
+            LiveBinds::create(spec, scope.directory)?
+        } else {
+            binds::upload(spec, scope.directory)?;
+            LiveBinds::default()
+        };
         let mut watched = packages::pack(spec, scope.directory)?;
+        watched.retain(|path| live.is_watched(path));
         let sources = ImageSources {
             directory: scope.directory,
             mirror: self.registry_mirror.as_deref(),
@@ -211,7 +222,7 @@ impl BuildOptions {
             timeout: self.build_timeout.duration(),
             listener,
         };
-        watched.extend(images::pin(spec, &sources)?);
+        watched.extend(images::pin(spec, &sources)?.into_iter().filter(|path| live.is_watched_for_image(path)));
         packages::delete_old();
         if !is_needed(spec, scope.bases) {
             return Ok(BuildOutput { watched, ..BuildOutput::default() });

@@ -1,9 +1,10 @@
 //! Converts other tools' files to Icefield configuration, with a note for everything that is changed or skipped.
 //!
-//! The Kubernetes add-on builds its importer on [`yaml`] and [`starlark`].
+//! The Kubernetes add-on builds its importer on [`yaml`], [`notes`] and [`starlark`].
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
 pub mod compose;
+pub mod notes;
 pub mod starlark;
 pub mod yaml;

@@ -72,11 +72,11 @@ pub fn one_line(text: &str) -> String {
     text.chars().take(400).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
-/// Formats a note as a wrapped comment.
+/// Formats a note as a list item in a wrapped comment.
 pub fn comment(note: &str) -> String {
     let mut lines = String::new();
-    let mut line = String::from("# Note:");
-    for word in one_line(note).split_whitespace() {
+    let mut line = String::from("# -");
+    for word in note.replace(char::is_control, " ").split_whitespace() {
         if line.len() + word.len() > WIDTH + 15 {
             lines += &(std::mem::replace(&mut line, "#  ".to_owned()) + "\n");
         }

@@ -30,7 +30,7 @@ impl From<serde_saphyr::Error> for SyntaxError {
     }
 }
 
-fn options(nodes: usize) -> serde_saphyr::Options {
+pub(crate) fn options(nodes: usize) -> serde_saphyr::Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: 64,
@@ -103,17 +103,42 @@ impl Yaml {
         }
     }
 
-    /// Returns the paths of the keys that were not consumed, except extensions (`x-…`).
-    pub fn unread(&self, path: &str) -> Vec<String> {
-        match self {
-            Self::Null => Vec::new(),
-            Self::Map(entries) if path.is_empty() || path.starts_with("deploy") => {
-                let separator = if path.is_empty() { "" } else { "." };
-                let known = entries.iter().filter(|(key, _)| !key.starts_with("x-"));
-                known.flat_map(|(key, value)| value.unread(&one_line(&format!("{path}{separator}{key}")))).collect()
-            }
-            _ => vec![path.to_owned()],
+    /// Returns the entries of a map; none for any other value.
+    pub(crate) fn entries(self) -> Vec<(String, Self)> {
+        if let Self::Map(entries) = self { entries } else { Vec::new() }
+    }
+
+    pub(crate) fn entries_mut(&mut self) -> &mut [(String, Self)] {
+        if let Self::Map(entries) = self { entries } else { &mut [] }
+    }
+
+    pub(crate) fn items_mut(&mut self) -> &mut [Self] {
+        if let Self::List(items) = self { items } else { &mut [] }
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        self.entries_mut().iter_mut().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    /// Sets a key of a map. Any other value is left alone.
+    pub(crate) fn insert(&mut self, key: &str, value: Self) {
+        self.remove(key);
+        if let Self::Map(entries) = self {
+            entries.push((key.to_owned(), value));
         }
+    }
+
+    /// Removes a key, which unlike a path may contain dots.
+    pub(crate) fn remove(&mut self, key: &str) {
+        if let Self::Map(entries) = self {
+            entries.retain(|(name, _)| name != key);
+        }
+    }
+}
+
+impl From<&str> for Yaml {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_plan::NodeConfig;
-use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, Volume, expand, pieces};
+use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, Volume, expand, is_shell_name, pieces};
 
 use crate::{EmitError, sandbox};
 
@@ -26,6 +26,12 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
             });
         }
     }
+    if in_systemd && !unit.env.keys().chain(unit.secret_env.keys()).all(|name| is_shell_name(name)) {
+        reject_agent_only_setting(service, Some("a variable name that systemd does not accept"))?;
+    }
+    if unit.ports.keys().filter_map(|port| unit.published(port)).any(|publish| publish.loopback) {
+        reject_agent_only_setting(service, Some("a port that is published on loopback"))?;
+    }
     known.extend(unit.env.keys().cloned());
     for (at, argument) in unit.run.command().iter().enumerate() {
         text(service, argument, &known, &|| if at == 0 { "the executable".into() } else { format!("argument {at}") })?;
@@ -44,6 +50,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         let expanded = expand(workdir, &|name| Some(unit.env.get(name).cloned().unwrap_or_default()));
         unquoted(service, "the working directory", &expanded.unwrap_or_default())?;
     }
+    reject_agent_only_setting(service, unit.shared_volumes().next().map(|_| "a shared volume"))?;
     for (key, Volume { source, .. }) in &unit.volumes {
         let settings = [source.device(), source.filesystem().to_owned(), source.options()];
         unquoted(service, &format!("the volume {key}"), &settings.concat())?;
@@ -56,7 +63,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
         Run::Package { .. } => Err(EmitError::PackageRequiresAgent { service: service.clone() }),
         Run::Container(container) => {
-            reject_agent_only_setting(service, sandbox::unsupported_container_setting(container))?;
+            reject_agent_only_setting(service, sandbox::unsupported_container_setting(unit, container))?;
             match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {
                 Some(character) => Err(EmitError::Character {
                     place: format!("the image of service {service}"),

@@ -1,6 +1,8 @@
 //! Translates process settings, except the user, to systemd directives and Podman options. Shared by all targets.
 
-use icefield_spec::{Capability, ContainerMount, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
+use icefield_spec::{
+    Capability, ContainerMount, ContainerOptions, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit,
+};
 
 /// Returns the systemd directives shared by all replicas of a unit. The working directory, writable directories and capabilities are per
 /// replica.
@@ -84,11 +86,33 @@ pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
             ContainerMount::Node { path, writable } => {
                 Some(format!("--volume={path}:{inside}{}", if *writable { "" } else { ":ro" }))
             }
-            ContainerMount::Volume { .. } | ContainerMount::Package { .. } => None,
+            _ => None,
         }));
+        options.extend(runtime_options(&container.options));
         // It is podman that stops the container, and not systemd.
         options.extend(unit.stop.map(|stop| format!("--stop-signal={}", stop.signal.name())));
         options.push(format!("--stop-timeout={}", unit.stop_grace.get().div_ceil(1_000)));
+    }
+    options
+}
+
+fn runtime_options(declared: &ContainerOptions) -> Vec<String> {
+    let ContainerOptions { hostname, extra_hosts, shm_size, sysctls, cap_add, cap_drop, tty, stdin_open } = declared;
+    let mut options: Vec<String> = hostname.iter().map(|name| format!("--hostname={name}")).collect();
+    for (name, address) in extra_hosts {
+        // The container shares the node's network.
+        let address = if address == ContainerOptions::HOST_GATEWAY { "127.0.0.1" } else { address };
+        options.push(format!("--add-host={name}:{address}"));
+    }
+    options.extend(shm_size.map(|size| format!("--shm-size={}", size.get())));
+    options.extend(sysctls.iter().map(|(name, value)| format!("--sysctl={name}={value}")));
+    options.extend(cap_add.iter().map(|capability| format!("--cap-add={capability}")));
+    options.extend(cap_drop.difference(cap_add).map(|capability| format!("--cap-drop={capability}")));
+    if *tty {
+        options.push("--tty".into());
+    }
+    if *stdin_open {
+        options.push("--interactive".into());
     }
     options
 }

@@ -5,6 +5,7 @@ use icefield_plan::{Endpoint, NodeConfig, PlannedReplica, endpoints_in};
 use icefield_spec::template::Renderer;
 use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};
 
+use crate::network::with_forwarded_ports;
 use crate::{EmitError, File, check};
 
 /// The data about a cluster that all targets need: the spec, and the common parts of its node configs.
@@ -24,6 +25,8 @@ pub(crate) struct ServiceRevision<'a> {
     pub(crate) service: &'a ServiceName,
     pub(crate) revision: Revision,
     pub(crate) unit: &'a Unit,
+    /// The unit to derive variables from: it has the ports of used services as their nodes forward them.
+    pub(crate) wired: Unit,
     /// The job spec, if this is a job.
     pub(crate) job: Option<&'a Job>,
     /// The base name of the revision's files: the service's name, and for all but the current revision also the
@@ -49,7 +52,8 @@ impl<'a> Fleet<'a> {
             let unit = &declared.unit;
             current.insert(service, revision);
             let uses = spec.used_services(service, unit);
-            let known = ServiceRevision { service, revision, unit, job: None, key, uses };
+            let wired = with_forwarded_ports(spec, service, unit);
+            let known = ServiceRevision { service, revision, unit, wired, job: None, key, uses };
             services.insert((service, revision), known);
         }
         current.extend(spec.jobs.iter().map(|(name, job)| (name, job.revision())));
@@ -69,11 +73,13 @@ impl<'a> Fleet<'a> {
                     key = format!("{key}.{}", revision.short());
                 }
                 let uses = spec.used_services(service, unit);
-                services.insert((service, revision), ServiceRevision { service, revision, unit, job, key, uses });
+                let wired = with_forwarded_ports(spec, service, unit);
+                services
+                    .insert((service, revision), ServiceRevision { service, revision, unit, wired, job, key, uses });
             }
         }
         for service in services.values() {
-            check::unit(service.service, service.unit)?;
+            check::unit(service.service, &service.wired)?;
         }
         let all = endpoints_in(plans);
         let mut endpoints = BTreeMap::new();

@@ -1,4 +1,4 @@
-use icefield_spec::{Cpu, Millis, RestartPolicy, Stop, StopTarget};
+use icefield_spec::{Cpu, Millis, RestartPolicy, Stop, StopTarget, Unit};
 
 /// Converts a CPU reservation to the weight of the unit's cgroup. One core has the weight 100, which is also the
 /// kernel's default.
@@ -6,6 +6,11 @@ use icefield_spec::{Cpu, Millis, RestartPolicy, Stop, StopTarget};
 /// CPU is reserved, but not capped: a replica may also use what others leave idle.
 pub fn cpu_weight(cpu: Cpu) -> u64 {
     (cpu.millis() / 10).clamp(1, 10_000)
+}
+
+/// Returns systemd's `MemoryMax=`: a number of bytes, or `infinity`.
+pub(crate) fn memory_max(unit: &Unit) -> String {
+    unit.max_memory().map_or_else(|| "infinity".into(), |bytes| bytes.get().to_string())
 }
 
 /// Formats a stop timeout for systemd. Zero would mean "no timeout" there, so it becomes one millisecond.

@@ -8,7 +8,7 @@ use icefield_spec::{
 };
 
 use crate::fleet::ServiceRevision;
-use crate::{EmitError, files, volumes};
+use crate::{EmitError, files, network, volumes};
 
 /// The directory on a node with the endpoints of used services.
 pub(crate) const ENDPOINTS: &str = "/etc/icefield/endpoints";
@@ -20,7 +20,7 @@ pub(crate) struct Replica<'a> {
     revision: Revision,
     unit: &'a Unit,
     index: ReplicaIndex,
-    ports: &'a BTreeMap<Name, u16>,
+    ports: BTreeMap<Name, u16>,
     volumes: BTreeMap<Name, String>,
     files: String,
     credentials: String,
@@ -31,11 +31,14 @@ pub(crate) struct Replica<'a> {
 impl<'a> Replica<'a> {
     pub(crate) fn new(
         plan: &'a NodeConfig,
-        service: &ServiceRevision<'a>,
+        service: &'a ServiceRevision<'_>,
         index: ReplicaIndex,
         planned: &'a PlannedReplica,
     ) -> Self {
-        let ServiceRevision { service: name, revision, unit, .. } = *service;
+        let ServiceRevision { service: name, revision, .. } = *service;
+        let unit = &service.wired;
+        let mut ports = planned.ports.clone();
+        ports.extend(network::inner_ports(unit));
         let endpoints = name.namespace().map_or_else(|| ENDPOINTS.to_owned(), |own| format!("{ENDPOINTS}/{own}"));
         Self {
             plan,
@@ -43,7 +46,7 @@ impl<'a> Replica<'a> {
             revision,
             unit,
             index,
-            ports: &planned.ports,
+            ports,
             volumes: unit.volume_paths(&volumes::directory(name, index)),
             files: files::directory(name, index),
             credentials: files::credentials(name, index),
@@ -60,8 +63,9 @@ impl<'a> Replica<'a> {
             index: self.index,
             node: &self.plan.node,
             address: &self.plan.address,
+            ip: &self.plan.address,
             revision: &self.revision,
-            ports: self.ports,
+            ports: &self.ports,
             endpoints: &self.endpoints,
             package: None,
             volumes: &self.volumes,

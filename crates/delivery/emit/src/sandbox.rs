@@ -3,6 +3,8 @@
 
 use icefield_spec::{Container, ContainerMount, Image, Microvm, Name, Run, Unit, VmSettings};
 
+use crate::network::is_remapped;
+
 /// Returns the name of a container's image, with its digest if that was pinned. It is empty for an image that no registry has.
 pub(crate) fn image(container: &Container) -> String {
     match (&container.image, &container.stored) {
@@ -16,24 +18,39 @@ pub(crate) fn image(container: &Container) -> String {
 pub(crate) fn mounted_volumes(unit: &Unit) -> Vec<(&Name, &str)> {
     let Run::Container(container) = &unit.run else { return Vec::new() };
     let volumes = container.mounts.iter().filter_map(|(path, mount)| match mount {
-        ContainerMount::Volume { volume } => Some((volume, path.as_str())),
-        ContainerMount::Package { .. } | ContainerMount::Node { .. } => None,
+        ContainerMount::Volume(mount) => Some((&mount.volume, path.as_str())),
+        _ => None,
     });
     volumes.collect()
 }
 
 /// Returns the first setting of a container that these files cannot express.
-pub(crate) fn unsupported_container_setting(container: &Container) -> Option<&'static str> {
+pub(crate) fn unsupported_container_setting(unit: &Unit, container: &Container) -> Option<&'static str> {
+    let options = &container.options;
     first([
         (!matches!(container.image, Image::Registry(_)), "an image that is in no registry"),
         (container.vm.is_some(), "isolation = \"vm\""),
         (container.credentials.is_some(), "credentials"),
-        (!container.publish.is_empty(), "published ports"),
         (
-            container.mounts.values().any(|mount| matches!(mount, ContainerMount::Package { .. })),
-            "a mounted directory()",
+            container.publish.iter().any(|(name, publish)| is_remapped(&unit.ports, name, *publish)),
+            "a port that is published under another number or on loopback",
         ),
+        (container.tasks().next().is_some(), "sidecars or init_steps"),
+        // These would act on the node's network.
+        (options.sysctls.keys().any(|name| name.starts_with("net.")), "a network sysctl"),
+        (options.cap_add.iter().any(|capability| capability.name() == "NET_ADMIN"), "NET_ADMIN in cap_add"),
     ])
+    .or_else(|| container.mounts.values().find_map(unsupported_mount))
+}
+
+const fn unsupported_mount(mount: &ContainerMount) -> Option<&'static str> {
+    match mount {
+        ContainerMount::Package { .. } => Some("a mounted directory()"),
+        ContainerMount::Bind(_) => Some("a bind()"),
+        ContainerMount::Scratch { .. } => Some("a scratch()"),
+        ContainerMount::Volume(mount) if mount.is_restricted() => Some("a mount() with read_only or subpath"),
+        ContainerMount::Volume(_) | ContainerMount::Node { .. } => None,
+    }
 }
 
 /// Returns the first setting of a virtual machine that these files cannot express.
@@ -42,7 +59,7 @@ pub(crate) fn unsupported_microvm_setting(machine: &Microvm) -> Option<&'static 
         (machine.kernel.is_some(), "a custom kernel"),
         (machine.nixpkgs.is_some(), "a custom nixpkgs"),
         (!machine.cmdline.is_empty(), "a cmdline"),
-        (!machine.publish.is_empty(), "published ports"),
+        (machine.bridge.is_some(), "a bridge"),
         (VmSettings { boot_timeout: None, ..machine.vm } != VmSettings::default(), "a vmm or vcpus"),
     ])
 }

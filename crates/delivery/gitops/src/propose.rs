@@ -1,6 +1,9 @@
 //! Detects the application type of a repository without `icefield.star`, and generates one.
 
-use icefield_compose::compose::{ProjectEntry, ProjectFiles};
+use std::collections::BTreeMap;
+
+use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
+use icefield_compose::notes::Severity;
 use icefield_spec::{Name, PushPolicy, RepositoryName};
 
 use crate::PushError;
@@ -19,8 +22,6 @@ pub enum Proposal {
     },
 }
 
-const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
-
 /// Well-known entry points, each with its start command.
 const ENTRY_POINTS: [(&str, &str); 7] = [
     ("manage.py", "python3 manage.py runserver --noreload $ICEFIELD_ADDRESS:$PORT"),
@@ -36,11 +37,16 @@ const ENTRY_POINTS: [(&str, &str); 7] = [
 const SITES: [(&str, &str); 4] =
     [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
 
-/// Generates a configuration from the files of a repository. The team name becomes the cluster name under `icefield dev`.
+/// Generates a configuration from the files of a repository. The team name becomes the cluster name under `icefield dev`. A Compose
+/// project consumes the `variables` of the push.
 ///
 /// # Errors
 /// The application type cannot be detected, or the Compose file or Procfile is invalid.
-pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<Proposal, PushError> {
+pub fn propose(
+    repository: &RepositoryName,
+    files: &dyn ProjectFiles,
+    variables: &mut BTreeMap<String, String>,
+) -> Result<Proposal, PushError> {
     let name = &repository.team;
     let setup = Setup::of(repository, files);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
@@ -50,10 +56,8 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     let application = |found, services: String| {
         Ok(Proposal::Application { found, starlark: format!("cluster({})\n\n{services}", quote(name.as_str())) })
     };
-    if let Some(found) = COMPOSE.into_iter().find(|file| has(file)) {
-        let converted = icefield_compose::compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
-        let converted = converted.map_err(|error| PushError::rejected(format!("cannot read {found}: {error}")))?;
-        return Ok(Proposal::Application { found, starlark: converted.starlark });
+    if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
+        return Ok(Proposal::Application { found, starlark: compose(name, files, std::mem::take(variables))? });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
         return application(found, container(&setup.name("web"), &read(found)?));
@@ -84,6 +88,32 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     }
 }
 
+fn compose(
+    team: &Name,
+    files: &dyn ProjectFiles,
+    mut environment: BTreeMap<String, String>,
+) -> Result<String, PushError> {
+    // The real location of the checkout must not influence the result.
+    const DIRECTORY: &str = "/repository";
+    environment.insert("PWD".to_owned(), DIRECTORY.to_owned());
+    let options = ComposeOptions {
+        directory: DIRECTORY.into(),
+        environment,
+        name: Some(team.to_string()),
+        ..ComposeOptions::default()
+    };
+    let conversion = convert(&options, files)
+        .map_err(|error| PushError::rejected(format!("cannot load the Compose project: {error}")))?;
+    if conversion.root != options.directory {
+        return Err(PushError::rejected("the Compose project uses files outside the repository"));
+    }
+    if conversion.notes.is_blocking() {
+        let notes = conversion.notes.section(Severity::Blocking);
+        return Err(PushError::rejected(format!("the Compose project cannot run as it is\n{}", notes.trim_end())));
+    }
+    Ok(conversion.starlark(team.as_str()))
+}
+
 /// Returns Starlark that runs the NixOS configuration `configuration` of a repository's flake as the service `name`.
 pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> String {
     let entries = |value: &dyn Fn(u16) -> String| {
@@ -97,8 +127,8 @@ pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> S
          ports = {{{}}}, cpu = \"{}\", memory = \"{}\", volumes = {{{volumes}}},\n)\n",
         quote(name.as_str()),
         quote(&format!(".#\"{configuration}\"")),
-        entries(&|number| number.to_string()),
         entries(&|_| "dynamic()".into()),
+        entries(&|number| number.to_string()),
         policy.vm_cpu,
         policy.vm_memory,
     )
@@ -158,8 +188,8 @@ fn container(name: &str, dockerfile: &str) -> String {
     };
     let port = dockerfile.lines().rev().find_map(exposed).unwrap_or(8080);
     format!(
-        "service({name},\n    run = container(dockerfile(\".\"), publish = {{\"http\": {port}}}),\n    \
-         ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",\n)\n"
+        "service({name},\n    run = container(dockerfile(\".\"), publish = {{\"http\": dynamic()}}),\n    \
+         ports = {{\"http\": {port}}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",\n)\n"
     )
 }
 

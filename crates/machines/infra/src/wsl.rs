@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_spec::{Machine, Name, Spec};
+use icefield_spec::{ClusterNetwork, Machine, Name, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::{Infrastructure, NamedFile};
@@ -59,8 +59,9 @@ impl Infrastructure {
 /// Returns the ports that a machine may listen on, as the items of a list in PowerShell.
 fn ports(spec: &Spec, machine: &Machine, agent_ports: &[u16]) -> String {
     let units = spec.services.values().map(|service| &service.unit).chain(spec.jobs.values().map(|job| &job.unit));
-    let fixed = units.flat_map(|unit| unit.ports.values()).filter_map(|port| port.number());
-    let single: BTreeSet<u16> = fixed.chain(agent_ports.iter().copied()).collect();
+    let fixed = units.flat_map(|unit| unit.host_ports().into_values()).filter_map(|port| port.number());
+    let single: BTreeSet<u16> =
+        fixed.chain(agent_ports.iter().copied()).chain([ClusterNetwork::WIREGUARD_PORT]).collect();
     let all = single.iter().map(u16::to_string).chain([machine.ports.to_string()]);
     all.map(|ports| format!("'{ports}'")).collect::<Vec<_>>().join(", ")
 }
@@ -99,7 +100,7 @@ mod tests {
         for (path, script) in files.iter().filter(|(path, _)| path.ends_with(".ps1")) {
             assert!(!has_syntax_errors(script), "{path}");
             assert!(has_syntax_errors(&script.replacen(") {", " {", 1)), "the parser notices mistakes");
-            assert!(script.contains("@('80', '7701', '20000-31999')"), "{script}");
+            assert!(script.contains("@('80', '7701', '7705', '20000-31999')"), "{script}");
             // Windows PowerShell reads a file without a byte order mark in the system's code page.
             assert!(script.is_ascii());
         }

@@ -55,6 +55,7 @@ pub use fleet::drain::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, Pin
 pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
+pub use fleet::network::{DialBack, NetworkCursor, NetworkUpdate, NetworkWatch};
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
 pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
 pub use fleet::past_generation::PastGeneration;
@@ -62,6 +63,7 @@ pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
 pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerHealth, ServerMove, Servers};
+pub use icefield_plan::{InvalidVolumeOwner, VolumeOwner};
 pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
 pub use observability::condition::{Alert, Condition, ConditionKind};
 pub use observability::counters::{
@@ -106,8 +108,8 @@ pub use scheduling::rebalance::{
 };
 pub use scheduling::sizes::{ResizeReason, Sizing};
 pub use storage::volume::{
-    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
-    VolumeMoveStatus, VolumeOwner, VolumeRelease, VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
+    OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus, VolumeRelease,
+    VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
 };
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};

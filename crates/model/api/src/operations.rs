@@ -20,21 +20,21 @@ use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupKeyRequest, BackupKeyResponse,
     BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
-    ClosureProgress, DeniedCalls, DeviceAuthorization, Done, DrainReport, EndpointChanges, EndpointUpdate,
+    ClosureProgress, DeniedCalls, DeviceAuthorization, DialBack, Done, DrainReport, EndpointChanges, EndpointUpdate,
     EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, Forecast,
     GitCredential, GitUser, GitopsSourceRequest, GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks,
     HostKeySeed, JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest,
-    JoinTokens, LoginOptions, LoginRequest, LoginResponse, NodeAction, NodeAddresses, NodeHistory, NodeReplicas,
-    NodeSample, NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress, PastGeneration,
-    PlanReport, Reach, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest,
-    RebalanceResponse, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse,
-    Releases, RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RolloutAction,
-    RolloutHistory, RolloutResponse, RotateRequest, SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets,
-    SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove, Servers, ServiceCertificate,
-    ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest, SloReport, SshKeys,
-    SsoConfig, Status, SyncResponse, SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage,
-    UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
-    VolumeRelease, VolumeRemoval, Volumes,
+    JoinTokens, LoginOptions, LoginRequest, LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses,
+    NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation,
+    PackageProgress, PastGeneration, PlanReport, Reach, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
+    RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RegistryLogin,
+    RegistryLoginRequest, RelayBatch, RelayResponse, Releases, RenewRequest, RenewResponse, Replay, Repositories,
+    Repository, RepositoryChange, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, SampleResponse,
+    ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
+    ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
+    ServiceExplanation, SessionRequest, SloReport, SshKeys, SsoConfig, Status, SyncResponse, SyncStep, Text,
+    TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
+    VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -403,6 +403,13 @@ operations! {
         .max_duration_secs(300)
         .read_only()
         .relayed();
+    /// Long-polls a node's view of the cluster network.
+    WatchNetwork(NetworkWatch) -> NetworkUpdate = post("watch-network", "/v1/nodes/{node}/network", Node, NodeConfig)
+        .max_duration_secs(300)
+        .read_only()
+        .relayed();
+    /// Connects back to the node's agent, to find out if it is behind NAT.
+    DetectNat() -> DialBack = get("detect-nat", "/v1/nodes/{node}/nat", Node, NodeConfig).relayed();
     /// Reports that the peer which this node probes is unreachable. The leader then has other nodes probe it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).read_only();

@@ -39,7 +39,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
 
 /// The call that declared a path of the spec, and the argument at fault.
 struct ProblemSource<'a> {
-    /// The kind of the declaration, or `None` for the placement policy and the telemetry, which exist only once.
+    /// The kind of the declaration, or `None` for the placement policy, the network and the telemetry, which exist only once.
     kind: Option<Kind>,
     origin: &'a Origin,
     field: &'a str,
@@ -50,6 +50,8 @@ fn problem_source<'a>(declarations: &'a Declarations, path: &'a str) -> Option<P
     let (head, rest) = path.split_once('.')?;
     let (kind, origin, rest) = if head == "policy" {
         (None, declarations.policy.as_ref()?, rest)
+    } else if head == "network" {
+        (None, declarations.network.as_ref()?, rest)
     } else if head == "telemetry" {
         (None, declarations.telemetry.as_ref()?, rest)
     } else {
@@ -126,9 +128,11 @@ fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &
 }
 
 fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
-    let functions = kind.map_or(["placement", "telemetry"], |kind| {
-        [kind.as_str(), if kind == Kind::Services { "gateway" } else { kind.as_str() }]
-    });
+    let functions: &[&str] = match kind {
+        None => &["placement", "network", "telemetry"],
+        Some(Kind::Services) => &[Kind::Services.as_str(), "gateway"],
+        Some(kind) => &[kind.as_str()],
+    };
     let mut docs = FUNCTIONS.iter().map(|function| &function.doc).filter(|doc| functions.contains(&doc.name));
     let (doc, position) =
         docs.find_map(|doc| Some((doc, doc.parameters.iter().position(|parameter| parameter.name == field)?)))?;

@@ -41,6 +41,7 @@ pub(crate) enum Component {
     Process(Box<ProcessSettings>),
     Package(Package),
     Image(Image),
+    Task(Box<icefield_spec::ContainerTask>),
     Mount(ContainerMount),
     LogSink(SinkTarget),
     Prometheus(HttpEndpoint),

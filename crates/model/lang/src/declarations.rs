@@ -20,6 +20,8 @@ pub(crate) struct Declarations {
     pub(crate) incomplete: bool,
     /// The call that declared the placement policy.
     pub(crate) policy: Option<Origin>,
+    /// The call that declared the cluster network.
+    pub(crate) network: Option<Origin>,
     /// The call that declared the telemetry.
     pub(crate) telemetry: Option<Origin>,
     /// The objectives that are not part of their services yet.
@@ -75,6 +77,7 @@ impl Default for Declarations {
             cluster: None,
             incomplete: false,
             policy: None,
+            network: None,
             telemetry: None,
             objectives: Vec::new(),
             rules: Vec::new(),

@@ -7,6 +7,7 @@ mod cloud;
 mod cluster;
 mod condition;
 mod container;
+mod container_options;
 mod file;
 mod gateway;
 mod health;
@@ -17,7 +18,9 @@ mod machine;
 pub(crate) mod mesh;
 mod microvm;
 mod module;
+mod mount;
 mod namespace;
+mod network;
 pub(crate) mod objective;
 mod package;
 mod placement;
@@ -32,6 +35,7 @@ mod run;
 mod secret;
 mod service;
 mod steering;
+mod task;
 mod telemetry;
 mod terraform;
 mod time;
@@ -99,8 +103,12 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &run::NIX,
     &run::NIXOS,
     &container::CONTAINER,
+    &task::TASK,
     &container::DOCKERFILE,
     &container::ARCHIVE,
+    &mount::MOUNT,
+    &mount::BIND,
+    &mount::SCRATCH,
     &container::NODE_PATH,
     &microvm::MICROVM,
     &port::DYNAMIC,
@@ -138,6 +146,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &route::PAGE,
     &route::BASIC_AUTH,
     &route::FORWARD_AUTH,
+    &network::NETWORK,
     &mesh::MESH,
     &mesh::ALLOW,
     &log_sink::LOG_SINK,

@@ -36,6 +36,7 @@ pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Opti
         ("namespace()", !file.namespaces.is_empty()),
         ("placement()", file.policy != Default::default()),
         ("push()", file.push.is_some()),
+        ("network()", file.network.is_some()),
         ("telemetry()", file.telemetry.is_some()),
         ("mesh()", file.mesh.is_some()),
         ("flow()", !infrastructure.network.flows.is_empty()),

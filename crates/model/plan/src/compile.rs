@@ -52,6 +52,7 @@ pub fn node_config<'a>(
         cluster: fleet.spec.cluster.clone(),
         node: node.name.clone(),
         address: fleet.address(node),
+        network: None,
         system: node.machine.system.clone(),
         base: node.machine.base.clone(),
         // The spec does not say which system each node has reached in a rollout: the caller fills this in.
@@ -81,6 +82,7 @@ pub fn node_config<'a>(
         let uses = fleet.spec.used_services(&replica.service, &unit.unit);
         let wiring = PlannedReplica {
             revision: assignment.revision,
+            ip: None,
             ports: assignment.ports.clone(),
             volumes: BTreeMap::new(),
             restart: 0,

@@ -15,7 +15,7 @@ pub struct Endpoint {
     pub index: ReplicaIndex,
     /// The node that the replica runs on.
     pub node: Name,
-    /// The node's address.
+    /// The replica's own address, or that of its node.
     pub address: String,
     /// The replica's ports, by name.
     pub ports: BTreeMap<Name, u16>,

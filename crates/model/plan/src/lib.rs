@@ -11,8 +11,10 @@ mod endpoints;
 mod generation;
 mod generation_number;
 mod mesh;
+mod network;
 mod node_config;
 mod volume;
+mod volume_owner;
 
 pub use compile::{Fleet, compile, node_config, units_of};
 pub use diff::{ConfigDiff, ReplicaChange, diff};
@@ -21,5 +23,10 @@ pub use generation::Generation;
 pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
 pub use mesh::PlannedMesh;
+pub use network::{
+    InvalidWireguardKey, NetworkNode, NetworkReplica, NetworkService, NodeLink, NodeNetwork, Peer, PeerPath,
+    ReplicaPort, WireguardKey,
+};
 pub use node_config::{NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit};
 pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};
+pub use volume_owner::{InvalidVolumeOwner, VolumeOwner};

@@ -1,10 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
 use icefield_spec::{
-    Gateway, GpsReceiver, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName, ServiceRef, Size,
-    StorePath, Timestamp, Unit,
+    ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName,
+    ServiceRef, Size, StorePath, Timestamp, Unit,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,9 @@ pub struct NodeConfig {
     /// The routes of those replicas that are gateways, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub gateways: BTreeMap<ServiceName, PlannedGateway>,
+    /// The settings of the cluster network, if the node takes part in it. Its agent then watches its [`crate::NodeNetwork`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<ClusterNetwork>,
     /// The part of the mesh that concerns these replicas, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Arc<PlannedMesh>>,
@@ -122,7 +126,10 @@ pub struct PlannedUnit {
 pub struct PlannedReplica {
     /// The replica's service revision: a key of [`NodeConfig::units`].
     pub revision: Revision,
-    /// The replica's ports, by name.
+    /// The replica's own address, if its unit has its own network and the node's subnet has one left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip: Option<Ipv4Addr>,
+    /// The replica's ports on the node, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<Name, u16>,
     /// The replica's volumes on the node's disk, by their keys in the unit. It does not start while one is absent here.

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::VolumeOwner;
 
 /// The identity of a volume: `vol-` and 16 hexadecimal digits. All copies of a volume have it, whichever service uses them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -117,8 +118,8 @@ pub enum Preparation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSend {
-    /// The replica that owns the volume, which must stay stopped during the copy.
-    pub replica: ReplicaId,
+    /// The volume's owner. All replicas that use the volume must stay stopped during the copy.
+    pub owner: VolumeOwner,
     /// The volume's key in the replica's `volumes` map.
     pub key: Name,
     /// The copy that this node must have.
@@ -139,8 +140,8 @@ pub struct VolumeFetch {
     pub url: String,
     /// The epoch of the copy, which also identifies the move.
     pub epoch: Epoch,
-    /// The replica that owns the volume.
-    pub replica: ReplicaId,
+    /// The volume's owner.
+    pub owner: VolumeOwner,
     /// The volume's key in the replica's `volumes` map.
     pub key: Name,
 }

@@ -46,6 +46,7 @@ pub use names::service_ref::{NotFound, ServiceIndex, ServiceRef};
 pub use names::stack_name::{RepositoryName, StackName};
 pub use names::system_group::{InvalidSystemGroup, SystemGroup};
 pub use names::system_user::{InvalidSystemUser, SystemUser};
+pub use network::cluster_network::{ClusterNetwork, Routing, ServiceDns};
 pub use network::discovery::{DOMAIN, FixedPorts};
 pub use network::gateway::{Acme, AcmeChallenge, Gateway, GatewayTls};
 pub use network::gateway_report::{GatewayReport, RoutedRequests};
@@ -54,6 +55,7 @@ pub use network::mesh::{Allow, DeniedCall, Mesh, MeshTarget, Permission};
 pub use network::mesh_config::{Flow, LocalService, MeshAddresses, MeshConfig, MeshReport};
 pub use network::port::{InvalidPortRange, Port, PortClaim, PortRange, Protocols};
 pub use network::proxy_config::{IssuedCertificate, IssuedCertificates, ProxyConfig};
+pub use network::publish::Publish;
 pub use network::route::{Backend, IpRange, IpRules, Page, RateLimit, Route, RouteAction, RouteAuth, StreamRoute};
 pub use observability::log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProtocol};
 pub use observability::objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
@@ -62,10 +64,14 @@ pub use problem::Problem;
 pub use problems::Problems;
 pub use resolved_spec::ResolvedSpec;
 pub use runtime::attribute_path::{AttributePath, InvalidAttributePath};
+pub use runtime::bridge::{BridgeName, InvalidBridgeName, InvalidMacAddress, MacAddress};
 pub use runtime::capability::{Capability, InvalidCapability};
-pub use runtime::container::{Container, ContainerMount};
+pub use runtime::container::Container;
+pub use runtime::container_options::ContainerOptions;
+pub use runtime::container_task::ContainerTask;
 pub use runtime::image::{Dockerfile, Image, ImageFiles, ImageReference, InvalidImage, StoredImage};
 pub use runtime::microvm::{Microvm, VmSettings, Vmm};
+pub use runtime::mount::{BindMount, BindUpload, ContainerMount, VolumeMount};
 pub use runtime::nix::{Closures, NixFile, NixSource, NixText};
 pub use runtime::nixos::{BootSettings, NixosContainer};
 pub use runtime::package::Package;
@@ -89,6 +95,7 @@ pub use workload::config_file::{ConfigFile, FileContent, FileMode, InvalidMode, 
 pub use workload::dependency::Dependency;
 pub use workload::http_check::{CheckTls, HttpCheck, HttpMethod, InvalidStatus, StatusRange};
 pub use workload::job::Job;
+pub use workload::memory_limit::MemoryLimit;
 pub use workload::probe::{Health, Probe};
 pub use workload::restart_policy::RestartPolicy;
 pub use workload::schedule::{CalendarFields, InvalidSchedule, ParsedSchedule, Schedule};
@@ -97,8 +104,8 @@ pub use workload::stop::{Stop, StopSignal, StopTarget};
 pub use workload::unit::Unit;
 pub use workload::update::{Share, Strategy, Update, Wait};
 pub use workload::variables::{
-    InvalidReference, Piece, ReplicaContext, credential_name, expand, expand_all, file_variable, pieces, references,
-    replica_variables,
+    InvalidReference, Piece, ReplicaContext, credential_name, expand, expand_all, file_variable, is_env_name,
+    is_shell_name, pieces, references, replica_variables,
 };
 pub use workload::volume::{NamedVolume, Volume, VolumeSource};
 

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Base, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, Problem, Problems, PushPolicy,
-    Quota, Revision, Service, ServiceName, StackName, Telemetry,
+    Base, ClusterNetwork, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, Problem, Problems,
+    PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -52,6 +52,9 @@ pub struct Spec {
     /// The settings for metrics, traces and alerts, if they are not the default ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub telemetry: Option<Box<Telemetry>>,
+    /// The settings of the cluster network, if they are not the default ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<ClusterNetwork>,
     /// The settings of the mesh, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Box<Mesh>>,
@@ -103,6 +106,7 @@ impl Spec {
             log_sinks: BTreeMap::new(),
             push: None,
             telemetry: None,
+            network: None,
             mesh: None,
             declared_by: BTreeMap::new(),
         }

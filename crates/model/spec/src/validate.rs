@@ -5,6 +5,7 @@ mod affinity;
 mod autoscale;
 mod bases;
 mod conditions;
+mod container_options;
 mod cycles;
 mod declared;
 mod dependencies;
@@ -16,8 +17,10 @@ mod jobs;
 mod log_sinks;
 mod machines;
 mod mesh;
+mod mounts;
 mod names;
 mod namespaces;
+mod network;
 mod nix;
 mod package;
 mod policy;
@@ -134,12 +137,14 @@ impl<'a> Check<'a> {
         for (name, _) in spec.jobs.iter().filter(|(_, job)| job.unit.run.is_proxy()) {
             self.report(format!("jobs.{name}.run"), "a proxy cannot be a job");
         }
+        self.network();
         self.mesh();
         self.log_sinks(is_checked);
         self.telemetry();
         self.affinity_cycles();
         self.dependency_cycles();
         self.shared_volumes();
+        self.shared_local_volumes();
         self.named_volumes();
         self.totals();
     }

@@ -4,12 +4,13 @@ use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, MessageBuilder, StaticCompressor};
 use domain::base::name::{Name, ParsedName, ToLabelIter};
 use domain::base::{Header, HeaderSection, Message, Serial, Ttl};
-use domain::rdata::{A, Aaaa, Soa, Srv};
+use domain::rdata::{A, Aaaa, Ptr, Soa, Srv};
 use icefield_spec::DOMAIN;
 
 use crate::client::Client;
 use crate::lookup::Lookup;
-use crate::zone::{Replica, Service, TTL, Zone};
+use crate::service::Replica;
+use crate::zone::{TTL, Zone};
 
 /// The maximum UDP response size, in bytes. It avoids IP fragmentation on all common networks.
 pub(crate) const MAX_UDP_ANSWER: u16 = 1232;
@@ -39,7 +40,7 @@ pub(crate) enum Transport {
 pub(crate) enum Verdict {
     /// The answer is ready to be sent.
     Answered,
-    /// The name is outside the clusters' domain.
+    /// The name is for the upstream resolvers.
     Outside,
     /// The endpoints must be fetched first. Until then, the prepared answer is SERVFAIL.
     NotLoaded,
@@ -55,6 +56,8 @@ pub(crate) struct QueryContext {
     pub(crate) rotation: u64,
     /// True if queries for names outside the cluster are forwarded upstream.
     pub(crate) recursive: bool,
+    /// True if the upstream resolvers do not have the name, or if there are none.
+    pub(crate) not_public: bool,
     pub(crate) client: Client,
 }
 
@@ -78,20 +81,18 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
     let mut text = [0; 255];
     let mut labels = [""; MAX_LABELS];
     let Some(count) = lower_case(question.qname(), &mut text, &mut labels) else {
-        // The name has too many labels to be one of ours: it does not exist, or is outside our domain.
+        // The name cannot be one of ours: it does not exist, or is outside our domain.
         return outside_or_nxdomain(zone, message, question.qname(), context, out);
     };
     let labels = &labels[..count];
-    if !Zone::covers(labels) {
-        return Verdict::Outside;
-    }
+    let Some(found) = zone.lookup(labels, question.qtype(), context.not_public) else { return Verdict::Outside };
     if !matches!(question.qclass(), Class::IN | Class::ANY)
         || matches!(question.qtype(), Rtype::AXFR | Rtype::IXFR | Rtype::MAILA | Rtype::MAILB)
     {
         refuse(query, Rcode::REFUSED, context.recursive, out);
         return Verdict::Answered;
     }
-    let found = zone.cluster.as_ref().map(|_| zone.lookup(labels));
+    let found = zone.cluster.is_some().then_some(found);
     Answer { zone, message, context }.write(question.qname(), question.qtype(), found.filter(Lookup::is_resolved), out);
     if matches!(found, Some(Lookup::Listed)) { Verdict::NotLoaded } else { Verdict::Answered }
 }
@@ -140,8 +141,8 @@ pub(crate) fn max_udp_length(query: &[u8], client: Client) -> usize {
     }
 }
 
-/// The maximum number of labels in a name of ours: `_http._tcp.web.shop.prod.icefield`.
-const MAX_LABELS: usize = 6;
+/// The maximum number of labels in a DNS name, and so in an alias.
+const MAX_LABELS: usize = 127;
 
 /// Writes the labels of `name` in lower case to `text`, without the root label, and makes `labels` refer to them.
 /// Returns `None` if there are too many labels for `labels`, or if the name is not ASCII.
@@ -175,13 +176,17 @@ fn outside_or_nxdomain(
     context: QueryContext,
     out: &mut Vec<u8>,
 ) -> Verdict {
-    let last = name.iter_labels().rfind(|label| !label.is_root());
-    if !last.is_some_and(|label| label.as_slice().eq_ignore_ascii_case(DOMAIN.as_bytes())) {
+    if !is_in_domain(name) {
         return Verdict::Outside;
     }
     let found = zone.cluster.is_some().then_some(Lookup::NxDomain);
     Answer { zone, message, context }.write(name, Rtype::ANY, found, out);
     Verdict::Answered
+}
+
+fn is_in_domain(name: &ParsedName<&[u8]>) -> bool {
+    let last = name.iter_labels().rfind(|label| !label.is_root());
+    last.is_some_and(|label| label.as_slice().eq_ignore_ascii_case(DOMAIN.as_bytes()))
 }
 
 /// The data for an answer.
@@ -225,7 +230,7 @@ impl Answer<'_> {
             // TCP. There, as many records are sent as fit.
             Err(Full) if self.context.transport == Transport::Udp => answer.tc_rewind_into().additional(),
             _ if bad_version || found.is_none() => answer.additional(),
-            _ if answer.counts().ancount() == 0 => self.negative_answer(answer),
+            _ if answer.counts().ancount() == 0 && is_in_domain(name) => self.negative_answer(answer),
             _ => self.addresses(found, answer),
         };
         if opt.is_some() {
@@ -283,10 +288,14 @@ impl Answer<'_> {
             Lookup::Port(service, port) if matches!(rtype, Rtype::SRV | Rtype::ANY) => {
                 for replica in self.rotated(&service.replicas).filter(|replica| !replica.addresses.is_empty()) {
                     let Some(number) = replica.port(port) else { continue };
-                    let Some(target) = self.replica_name(service, replica) else { continue };
+                    let Some(target) = self.replica_name(replica) else { continue };
                     answer.push((name, Class::IN, TTL, Srv::new(0, 1, number, target))).map_err(|_| Full)?;
                 }
                 Ok(())
+            }
+            Lookup::Pointer(target) if matches!(rtype, Rtype::PTR | Rtype::ANY) => {
+                let Ok(target) = Name::<Vec<u8>>::from_chars(target.chars()) else { return Ok(()) };
+                answer.push((name, Class::IN, TTL, Ptr::new(target))).map_err(|_| Full)
             }
             Lookup::Apex if matches!(rtype, Rtype::SOA | Rtype::ANY) => match self.soa() {
                 Some(soa) => answer.push((name, Class::IN, TTL, soa)).map_err(|_| Full),
@@ -311,7 +320,7 @@ impl Answer<'_> {
         let mut additional = answer.additional();
         let Some(Lookup::Port(service, port)) = found else { return additional };
         for replica in self.rotated(&service.replicas).filter(|replica| replica.port(port).is_some()) {
-            let Some(target) = self.replica_name(service, replica) else { continue };
+            let Some(target) = self.replica_name(replica) else { continue };
             let pushed = replica.addresses.iter().try_for_each(|address| match address {
                 IpAddr::V4(address) => additional.push((&target, Class::IN, TTL, A::new(*address))),
                 IpAddr::V6(address) => additional.push((&target, Class::IN, TTL, Aaaa::new(*address))),
@@ -330,11 +339,11 @@ impl Answer<'_> {
         from.iter().chain(before)
     }
 
-    fn replica_name(&self, service: &Service, replica: &Replica) -> Option<Name<Vec<u8>>> {
+    fn replica_name(&self, replica: &Replica) -> Option<Name<Vec<u8>>> {
         let cluster = self.zone.cluster.as_ref()?;
         let index = replica.index.to_string();
-        let mut labels = vec![index.as_str()];
-        labels.extend(service.labels.iter().map(String::as_str));
+        let mut labels = vec![index.as_str(), replica.service.name()];
+        labels.extend(replica.service.namespace());
         labels.extend([cluster.as_str(), DOMAIN]);
         name_from_labels(&labels)
     }
@@ -359,4 +368,4 @@ fn name_from_labels(labels: &[&str]) -> Option<Name<Vec<u8>>> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -6,6 +6,7 @@ use std::{fs, io};
 use domain::base::Message;
 use rand::Rng as _;
 use rand::rngs::OsRng;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -15,7 +16,8 @@ use crate::answer::Transport;
 use crate::resolv_conf::nameservers;
 
 /// The DNS resolvers for names outside the cluster. Without any, queries for such names are refused.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Forward {
     /// A fixed list of resolvers, tried in order.
     To(Vec<SocketAddr>),
@@ -24,13 +26,13 @@ pub enum Forward {
 }
 
 impl Forward {
-    /// Returns the current resolvers, without the server's own address `local_address`.
-    fn resolvers(&self, local_address: SocketAddr) -> Vec<SocketAddr> {
+    /// Returns the current resolvers, without the agent's own DNS server.
+    pub(crate) fn resolvers(&self, agent: Option<SocketAddr>) -> Vec<SocketAddr> {
         let mut resolvers = match self {
             Self::To(resolvers) => resolvers.clone(),
             Self::ResolvConf(path) => nameservers(&fs::read_to_string(path).unwrap_or_default()),
         };
-        resolvers.retain(|resolver| *resolver != local_address);
+        resolvers.retain(|resolver| Some(*resolver) != agent);
         resolvers
     }
 }
@@ -52,10 +54,12 @@ impl Forwarder {
     const TIMEOUT: Duration = Duration::from_millis(1_500);
     /// The maximum size of a forwarded UDP response, in bytes.
     const MAX_ANSWER: usize = 4_096;
+    /// The time after which `resolv.conf` is read again.
+    pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
     /// Creates a forwarder to the resolvers of `forward`, without the server's own address `local_address`.
     pub(crate) fn new(forward: &Forward, local_address: SocketAddr) -> Self {
-        let resolvers = watch::Sender::new(forward.resolvers(local_address));
+        let resolvers = watch::Sender::new(forward.resolvers(Some(local_address)));
         Self { forward: forward.clone(), local_address, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
     }
 
@@ -65,9 +69,13 @@ impl Forwarder {
             return std::future::pending().await;
         }
         loop {
-            sleep(Duration::from_secs(2)).await;
-            self.resolvers.send_replace(self.forward.resolvers(self.local_address));
+            sleep(Self::RELOAD_INTERVAL).await;
+            self.set_resolvers(self.forward.resolvers(Some(self.local_address)));
         }
+    }
+
+    pub(crate) fn set_resolvers(&self, resolvers: Vec<SocketAddr>) {
+        self.resolvers.send_replace(resolvers);
     }
 
     /// True if any upstream resolver is configured.

@@ -10,7 +10,7 @@ use crate::client::Client;
 pub fn query(zone: &Zone, query: &[u8]) {
     for transport in [Transport::Udp, Transport::Tcp] {
         for client in [Client::Local, Client::Remote] {
-            let context = QueryContext { transport, client, rotation: 1, recursive: false };
+            let context = QueryContext { transport, client, rotation: 1, recursive: false, not_public: true };
             let mut response = Vec::new();
             if matches!(answer(zone, query, context, &mut response), Verdict::Drop | Verdict::Outside) {
                 continue;

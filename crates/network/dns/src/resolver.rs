@@ -1,14 +1,15 @@
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use domain::base::Message;
 use domain::base::iana::Rcode;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use crate::answer::{QueryContext, Transport, Verdict, answer, max_udp_length, refuse, truncated};
 use crate::client::Client;
 use crate::forward::{Forward, Forwarder};
+use crate::replica::{ReplicaView, TableFile};
 use crate::zone::Zone;
 
 /// The query counters of a server.
@@ -26,6 +27,8 @@ impl QueryCounts {
 #[derive(Debug)]
 pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
+    /// The source of the zone and the upstreams, if the server belongs to a single replica.
+    table: Option<Mutex<TableFile>>,
     pub(crate) forwarder: Forwarder,
     rotation: AtomicU64,
     /// Limits the number of queries that wait for endpoints.
@@ -38,11 +41,30 @@ impl Resolver {
     pub(crate) fn new(zone: Arc<RwLock<Zone>>, forward: &Forward, address: SocketAddr, seed: u64) -> Self {
         Self {
             zone,
+            table: None,
             forwarder: Forwarder::new(forward, address),
             rotation: AtomicU64::new(seed),
             waiting: tokio::sync::Semaphore::new(256),
             counts: Arc::default(),
         }
+    }
+
+    /// Creates the resolver of a single replica, which follows `table`.
+    pub(crate) fn for_replica(table: TableFile, address: SocketAddr, seed: u64) -> Self {
+        let zone = Arc::new(RwLock::new(Zone::for_replica(ReplicaView::default())));
+        Self { table: Some(Mutex::new(table)), ..Self::new(zone, &Forward::To(Vec::new()), address, seed) }
+    }
+
+    /// Classifies the source address of a query. A replica's server has no other client than that replica.
+    pub(crate) fn client(&self, source: IpAddr) -> Client {
+        if self.table.is_some() { Client::Local } else { Client::at(source) }
+    }
+
+    fn context(&self, transport: Transport, client: Client) -> QueryContext {
+        let rotation = splitmix64(self.rotation.fetch_add(1, Ordering::Relaxed));
+        let has_upstream = self.forwarder.has_resolvers();
+        let recursive = client == Client::Local && has_upstream;
+        QueryContext { transport, rotation, recursive, not_public: !has_upstream, client }
     }
 
     /// Answers a query into `out`. Returns false if it must not be answered.
@@ -64,9 +86,10 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) -> Verdict {
-        let rotation = splitmix64(self.rotation.fetch_add(1, Ordering::Relaxed));
-        let recursive = client == Client::Local && self.forwarder.has_resolvers();
-        let context = QueryContext { transport, rotation, recursive, client };
+        if let Some(table) = &self.table {
+            table.lock().refresh(&self.zone, &self.forwarder);
+        }
+        let context = self.context(transport, client);
         let zone = self.zone.read();
         let verdict = match answer(&zone, query, context, out) {
             // A client that does not ask for recursion is a resolver itself, and forwarding its queries could create a loop.
@@ -116,9 +139,17 @@ impl Resolver {
         let _ = tokio::time::timeout(QUERY_TIMEOUT, answered).await;
     }
 
-    /// Forwards a query to other resolvers, and writes their answer to `out`.
+    /// Forwards a query to other resolvers, and writes their answer to `out`. If they do not have the name, it may be a
+    /// service of another namespace.
     pub(crate) async fn forward(&self, query: &[u8], transport: Transport, out: &mut Vec<u8>) {
-        match self.forwarder.forward_query(query, transport).await {
+        let response = self.forwarder.forward_query(query, transport).await;
+        if response.as_deref().is_some_and(is_nxdomain) {
+            let context = QueryContext { not_public: true, ..self.context(transport, Client::Local) };
+            if answer(&self.zone.read(), query, context, out) == Verdict::Answered {
+                return;
+            }
+        }
+        match response {
             Some(answer) if transport == Transport::Udp && answer.len() > max_udp_length(query, Client::Local) => {
                 truncated(query, out)
             }
@@ -126,6 +157,10 @@ impl Resolver {
             None => refuse(query, Rcode::SERVFAIL, true, out),
         }
     }
+}
+
+fn is_nxdomain(response: &[u8]) -> bool {
+    Message::from_slice(response).is_ok_and(|message| message.header().rcode() == Rcode::NXDOMAIN)
 }
 
 fn wants_recursion(query: &[u8]) -> bool {

@@ -9,7 +9,6 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use crate::answer::{Transport, Verdict};
-use crate::client::Client;
 use crate::forward::Forward;
 use crate::resolver::{QueryCounts, Resolver};
 use crate::tcp;
@@ -108,7 +107,7 @@ impl Drop for DnsServer {
 }
 
 /// Binds sockets for UDP and TCP to the same port.
-fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
+pub(crate) fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
     /// The number of attempts to find a port that is free for both protocols.
     const BIND_ATTEMPTS: u32 = 16;
     let mut tries = if address.port() == 0 { BIND_ATTEMPTS } else { 1 };
@@ -126,7 +125,8 @@ fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpLi
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
+/// Answers queries over UDP.
+pub(crate) async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     /// The maximum number of packets to handle before yielding to TCP connections and forwarded queries.
     const MAX_BATCH: usize = 64;
     /// The longest query that is read, in bytes. Longer ones are truncated, and then refused as malformed.
@@ -146,7 +146,8 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
                 Err(_) => continue,
             };
             let query = query.get(..length).unwrap_or_default();
-            match resolver.answer_from_zone(query, Transport::Udp, Client::at(from.ip()), &mut out) {
+            let client = resolver.client(from.ip());
+            match resolver.answer_from_zone(query, Transport::Udp, client, &mut out) {
                 Verdict::Drop => {}
                 Verdict::Answered => {
                     // If the answer gets lost, the client asks again.
@@ -160,9 +161,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
                     tokio::spawn(async move {
                         match verdict {
                             Verdict::NotLoaded => {
-                                resolver
-                                    .answer_when_loaded(&query, Transport::Udp, Client::at(from.ip()), &mut out)
-                                    .await
+                                resolver.answer_when_loaded(&query, Transport::Udp, client, &mut out).await
                             }
                             _ => resolver.forward(&query, Transport::Udp, &mut out).await,
                         }

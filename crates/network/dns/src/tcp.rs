@@ -32,7 +32,7 @@ pub(crate) async fn serve(listener: TcpListener, resolver: Arc<Resolver>) {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let resolver = Arc::clone(&resolver);
-                let client = Client::at(from.ip());
+                let client = resolver.client(from.ip());
                 let remote_permit = match client {
                     Client::Local => None,
                     Client::Remote => match Arc::clone(&remote).try_acquire_owned() {
@@ -68,7 +68,7 @@ async fn connection(mut stream: TcpStream, resolver: &Resolver, client: Client) 
     }
 }
 
-async fn read_query(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub(crate) async fn read_query(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
     Ok(query)

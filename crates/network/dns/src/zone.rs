@@ -1,11 +1,16 @@
-use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use icefield_plan::Endpoint;
-use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
+use icefield_spec::{Name, ServiceName};
 use tokio::sync::Notify;
+
+use crate::names::{NameIndex, short_names};
+use crate::replica::ReplicaView;
+use crate::service::Service;
+use crate::table::ServiceRecords;
 
 /// The TTL of all answers in seconds, including negative ones.
 pub const TTL: u32 = 1;
@@ -17,6 +22,12 @@ pub struct Zone {
     /// The zone's serial number, which increases with every change.
     pub(crate) serial: u32,
     services: HashMap<ServiceName, Service>,
+    /// The services from [`Self::set_records`].
+    overlay: HashMap<ServiceName, Arc<Service>>,
+    /// The names and aliases of `overlay`, relative to the cluster's domain.
+    pub(crate) overlay_names: NameIndex,
+    /// The names outside the cluster's domain, if the zone is for a single replica.
+    pub(crate) view: Option<ReplicaView>,
     /// The qualified names of namespaced services, by unqualified name.
     namespaced: HashMap<String, Vec<ServiceName>>,
     /// The number of services of each namespace that has any.
@@ -29,40 +40,14 @@ pub struct Zone {
     pub(crate) loaded: Arc<Notify>,
 }
 
-/// The DNS records of one service.
-#[derive(Debug, Default)]
-pub(crate) struct Service {
-    /// The labels between a replica's index and the cluster: `web`, or `web` and its namespace.
-    pub(crate) labels: Vec<String>,
-    /// The distinct addresses of its replicas. Replicas on the same node share an address.
-    pub(crate) v4: Vec<Ipv4Addr>,
-    pub(crate) v6: Vec<Ipv6Addr>,
-    /// The replicas, sorted by index.
-    pub(crate) replicas: Vec<Replica>,
-    /// The names of the ports that its replicas have for one protocol only.
-    only_tcp: Vec<Name>,
-    only_udp: Vec<Name>,
-    /// All endpoints, if at least one of them has a host name instead of an IP address. Otherwise this is empty.
-    hostname_endpoints: Vec<Endpoint>,
-    /// True if the service's endpoints have not been fetched yet; see [`Zone::list`].
-    pub(crate) is_unloaded: bool,
-    /// True if the service was queried since the last [`Zone::take_queried`].
-    pub(crate) was_queried: AtomicBool,
-}
-
-/// A healthy replica.
-#[derive(Debug)]
-pub(crate) struct Replica {
-    pub(crate) index: ReplicaIndex,
-    /// The addresses of its node. They are missing while the node's host name has not been resolved.
-    pub(crate) addresses: Vec<IpAddr>,
-    pub(crate) ports: Vec<(Name, u16)>,
-}
-
 impl Zone {
     /// Creates the zone of an unknown cluster. Queries for the cluster's names fail until [`Self::set_cluster`] is called.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub(crate) fn for_replica(view: ReplicaView) -> Self {
+        Self { view: Some(view), ..Self::default() }
     }
 
     /// Sets the cluster's name. From then on, unknown services are answered as non-existent.
@@ -78,47 +63,39 @@ impl Zone {
     /// If an endpoint has a host name instead of an IP address, its addresses come from [`Self::set_host`], which can
     /// be called earlier or later.
     pub fn set(&mut self, service: &ServiceName, endpoints: &[Endpoint]) {
-        let labels = std::iter::once(service.name()).chain(service.namespace()).map(str::to_owned).collect();
-        let mut entry = Service { labels, ..Service::default() };
-        for endpoint in endpoints {
-            let addresses = match endpoint.address.parse::<IpAddr>() {
-                Ok(address) => vec![address],
-                Err(_) => {
-                    entry.hostname_endpoints = endpoints.to_vec();
-                    self.hosts.get(&endpoint.address).cloned().unwrap_or_default()
-                }
-            };
-            for address in &addresses {
-                match address {
-                    IpAddr::V4(address) => entry.v4.push(*address),
-                    IpAddr::V6(address) => entry.v6.push(*address),
-                }
-            }
-            for (port, protocols) in &endpoint.protocols {
-                let only = if *protocols == Protocols::Tcp { &mut entry.only_tcp } else { &mut entry.only_udp };
-                if !only.contains(port) {
-                    only.push(port.clone());
-                }
-            }
-            let ports = endpoint.ports.iter().map(|(name, port)| (name.clone(), *port)).collect();
-            entry.replicas.push(Replica { index: endpoint.index, addresses, ports });
+        let mut entry = Service::from_endpoints(service, endpoints, &self.hosts);
+        if let Some(before) = self.services.get(service) {
+            entry.was_queried = before.was_queried.load(Ordering::Relaxed).into();
         }
-        entry.v4.sort_unstable();
-        entry.v4.dedup();
-        entry.v6.sort_unstable();
-        entry.v6.dedup();
-        entry.replicas.sort_unstable_by_key(|replica| replica.index);
-        let before = self.services.insert(service.clone(), entry);
-        if let Some((before, now)) = before.as_ref().zip(self.services.get_mut(service)) {
-            now.was_queried = before.was_queried.load(Ordering::Relaxed).into();
-        }
+        self.add_name(service);
+        self.services.insert(service.clone(), entry);
         self.loaded.notify_waiters();
-        if before.is_none()
-            && let Some(namespace) = service.namespace()
-        {
-            self.namespaced.entry(service.name().to_owned()).or_default().push(service.clone());
-            *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
+        self.serial = self.serial.wrapping_add(1);
+    }
+
+    /// Replaces the records of the cluster network. They take precedence over those from [`Self::set`].
+    ///
+    /// An alias resolves as `ALIAS.icefield`, or as `ALIAS.NAMESPACE.icefield` if its service has a namespace.
+    /// [`ServiceRecords::callers`] is ignored.
+    pub fn set_records(&mut self, services: BTreeMap<ServiceName, ServiceRecords>) {
+        for service in std::mem::take(&mut self.overlay).keys() {
+            self.forget_name(service);
         }
+        let mut names = Vec::new();
+        for (service, records) in services {
+            let entry = Arc::new(Service::from_records(&service, &records));
+            for name in short_names(&service, &records) {
+                let qualified = match service.namespace() {
+                    Some(namespace) => format!("{name}.{namespace}"),
+                    None => name,
+                };
+                names.push((qualified, Arc::clone(&entry)));
+            }
+            self.add_name(&service);
+            self.overlay.insert(service, entry);
+        }
+        self.overlay_names = NameIndex::new(names);
+        self.loaded.notify_waiters();
         self.serial = self.serial.wrapping_add(1);
     }
 
@@ -174,7 +151,25 @@ impl Zone {
         gone.iter().for_each(|service| self.remove(service));
     }
 
+    fn contains(&self, service: &ServiceName) -> bool {
+        self.services.contains_key(service) || self.overlay.contains_key(service)
+    }
+
+    /// Indexes the name of a service that is about to be inserted.
+    fn add_name(&mut self, service: &ServiceName) {
+        if let Some(namespace) = service.namespace()
+            && !self.contains(service)
+        {
+            self.namespaced.entry(service.name().to_owned()).or_default().push(service.clone());
+            *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
+        }
+    }
+
+    /// Removes the name of a service from the indexes, unless the zone still has records for it.
     fn forget_name(&mut self, service: &ServiceName) {
+        if self.contains(service) {
+            return;
+        }
         if let Some(names) = self.namespaced.get_mut(service.name()) {
             names.retain(|name| name != service);
             if names.is_empty() {
@@ -191,10 +186,19 @@ impl Zone {
         }
     }
 
+    /// Returns the service with this qualified name, and marks it as queried.
+    fn query(&self, name: &str) -> Option<&Service> {
+        let service = self.services.get(name);
+        if let Some(service) = service {
+            service.was_queried.store(true, Ordering::Relaxed);
+        }
+        self.overlay.get(name).map(Arc::as_ref).or(service)
+    }
+
     /// Returns the service without a namespace that is called `name`, else the only one of that name in any namespace.
     pub(crate) fn service(&self, name: &str) -> Option<&Service> {
-        self.services.get(name).or_else(|| match self.namespaced.get(name)?.as_slice() {
-            [only] => self.services.get(only),
+        self.query(name).or_else(|| match self.namespaced.get(name)?.as_slice() {
+            [only] => self.query(only.as_str()),
             _ => None,
         })
     }
@@ -202,43 +206,11 @@ impl Zone {
     /// Returns the service `name` of `namespace`.
     pub(crate) fn service_of(&self, namespace: &str, name: &str) -> Option<&Service> {
         let names = self.namespaced.get(name)?;
-        self.services.get(names.iter().find(|known| known.namespace() == Some(namespace))?)
+        self.query(names.iter().find(|known| known.namespace() == Some(namespace))?.as_str())
     }
 
     /// True if `namespace` has services.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
         self.namespaces.contains_key(namespace)
-    }
-}
-
-impl Service {
-    /// True if the service has replicas, but none of their addresses is known yet.
-    pub(crate) fn is_unresolved(&self) -> bool {
-        !self.replicas.is_empty() && self.replicas.iter().all(|replica| replica.addresses.is_empty())
-    }
-
-    pub(crate) fn replica(&self, index: ReplicaIndex) -> Option<&Replica> {
-        let at = self.replicas.binary_search_by_key(&index, |replica| replica.index).ok()?;
-        self.replicas.get(at)
-    }
-
-    /// True if any replica has a port with this name for `protocol`. Without replicas the ports are unknown, so every port
-    /// is assumed to exist.
-    pub(crate) fn has_port(&self, name: &str, protocol: Protocols) -> bool {
-        let (own, other) = match protocol {
-            Protocols::Udp => (&self.only_udp, &self.only_tcp),
-            Protocols::Tcp | Protocols::Both => (&self.only_tcp, &self.only_udp),
-        };
-        let is_among = |names: &[Name]| names.iter().any(|port| port.as_str() == name);
-        if is_among(other) && !is_among(own) {
-            return false;
-        }
-        self.replicas.is_empty() || self.replicas.iter().any(|replica| replica.port(name).is_some())
-    }
-}
-
-impl Replica {
-    pub(crate) fn port(&self, name: &str) -> Option<u16> {
-        self.ports.iter().find(|(own, _)| own.as_str() == name).map(|(_, port)| *port)
     }
 }

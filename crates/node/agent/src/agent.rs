@@ -26,6 +26,7 @@ use crate::api::defer_accept;
 use crate::discovery::Discovery;
 use crate::generation::GenerationSelector;
 use crate::metrics::MetricsCollector;
+use crate::network::open_link;
 use crate::replica::{Launcher, reclaim_agent_address};
 use crate::shutdown::Shutdown;
 use crate::volumes::removal;
@@ -73,16 +74,16 @@ impl Agent {
         let api = defer_accept(&listener).and_then(|()| listener.local_addr());
         let api = api.map_err(|source| AgentError::Listen { address: config.listen, source })?;
         let mut dns = None;
-        let mut discovery = None;
+        let discovery = Discovery::open(&dirs, config.timings.clone());
+        let link = open_link(&dirs, &config.address).map_err(|source| directory(&data, source))?;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
-            let found = Discovery::open(&dirs, config.timings.clone());
             reclaim_agent_address(&dirs, address, SocketType::DGRAM).await;
             reclaim_agent_address(&dirs, address, SocketType::STREAM).await;
-            let server = DnsServer::start(address, found.zone(), &forward, seed())?;
+            let server = DnsServer::start(address, discovery.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
             tracing::info!(address = %server.address(), "serving DNS");
+            config.dns = Some(DnsConfig { listen: server.address(), forward });
             dns = Some(server);
-            discovery = Some(found);
         }
         let instance = format!("{}-{}", config.node, Revision::of(&data.to_string_lossy()).short());
         let systemd = match config.systemd.clone() {
@@ -123,7 +124,8 @@ impl Agent {
             Some(clock) => Some(icefield_clock::ClockMonitor::start(clock).await),
             None => None,
         };
-        let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation, collector, clock);
+        let mut agent_loop =
+            AgentLoop::new(config, launcher, generation, (discovery, link), activation, collector, clock);
         agent_loop.adopt().await.map_err(|source| directory(&data, source))?;
         let alarm = || Alarm::new().map_err(AgentError::Timer);
         let alarms = Alarms { work: alarm()?, heartbeats: alarm()? };

@@ -28,6 +28,7 @@ mod host;
 mod log_sinks;
 mod mesh;
 mod metrics;
+mod network;
 mod nftables;
 mod probe;
 mod replica;

@@ -68,8 +68,8 @@ impl Cgroups {
         self.missing.as_deref()
     }
 
-    /// Creates the cgroups of one replica. Returns their directories, the one that limits memory first.
-    pub fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
+    /// Creates the cgroups of one replica. Returns their directories, the one that limits memory first. Without `memory`, it is unlimited.
+    pub fn create(&self, replica: &str, cpu: Cpu, memory: Option<Bytes>) -> io::Result<Vec<PathBuf>> {
         let mut made = Vec::new();
         for (directory, settings) in self.settings(cpu, memory) {
             let group = directory.join(replica);
@@ -86,12 +86,12 @@ impl Cgroups {
     }
 
     /// Updates the limits of live cgroups from [`Self::create`].
-    pub fn resize(&self, groups: &[PathBuf], cpu: Cpu, memory: Bytes) -> io::Result<()> {
+    pub fn resize(&self, groups: &[PathBuf], cpu: Cpu, memory: Option<Bytes>) -> io::Result<()> {
         groups.iter().zip(self.settings(cpu, memory)).try_for_each(|(group, (_, settings))| write(group, &settings))
     }
 
     /// Returns the directory of each hierarchy that is used, with the settings for a cgroup in it.
-    fn settings(&self, cpu: Cpu, memory: Bytes) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
+    fn settings(&self, cpu: Cpu, memory: Option<Bytes>) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
         let wanted = [
             (&self.unified, setting::unified(cpu, memory, task_limit(memory))),
             (&self.memory, setting::memory(memory)),
@@ -252,7 +252,7 @@ mod tests {
         let groups =
             Cgroups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n1-0123456789");
         assert_eq!(groups.missing(), None);
-        let made = groups.create("web-3", Cpu::from_millis(500), Bytes::new(1 << 20)).unwrap();
+        let made = groups.create("web-3", Cpu::from_millis(500), Some(Bytes::new(1 << 20))).unwrap();
         let group = own.path().join("icefield/n1-0123456789/web-3");
         assert_eq!(made.as_slice(), std::slice::from_ref(&group));
         let value = |path: PathBuf| fs::read_to_string(path).unwrap();
@@ -284,7 +284,7 @@ mod tests {
         let reason =
             "memory and CPU limits are not enforced: there is no memory controller, there is no cpu controller";
         assert_eq!(nothing.missing(), Some(reason));
-        assert_eq!(nothing.create("web-3", Cpu::default(), Bytes::default()).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(nothing.create("web-3", Cpu::default(), None).unwrap(), Vec::<PathBuf>::new());
 
         let own = fake("hugetlb\n");
         let bare = Cgroups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n");

@@ -13,7 +13,7 @@ mod tasks;
 
 pub use group::Cgroups;
 pub use hierarchy::groups_of;
-pub use oom::{cgroups_without_group_oom, last_oom_victim, oom_kills};
+pub use oom::{cgroups_without_group_oom, last_oom_victim, oom_kills, oom_score_adjustment};
 pub use orphans::OrphanProcesses;
 pub use runtime::{
     cgroups_with_descendants, container_cgroups, delegate_to_container, group_for_monitor, has_cgroup_v1,

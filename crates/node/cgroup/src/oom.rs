@@ -3,7 +3,20 @@ use std::io::Read as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use icefield_spec::Bytes;
 use rustix::fs::OFlags;
+
+/// Returns the `oom_score_adj` of a replica that may use more memory than its `request`, from 1 to 1000.
+///
+/// The kernel kills the process with the highest sum of its memory and this many thousandths of the machine's. With the request
+/// subtracted, that is the one furthest above its request. Its sum then exceeds that of any unadjusted process, such as the agent.
+pub fn oom_score_adjustment(request: Bytes) -> u64 {
+    let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total_kib =
+        info.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok());
+    let share = total_kib.and_then(|total_kib| ((request.get() >> 10) * 1_000).checked_div(total_kib));
+    1_000 - share.unwrap_or(0).min(999)
+}
 
 /// Returns the cgroups in which the OOM killer kills single processes rather than the whole cgroup.
 pub fn cgroups_without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
@@ -62,6 +75,11 @@ fn killed_in(record: &str, groups: &[PathBuf]) -> Option<(String, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_larger_request_is_killed_later_but_still_before_the_agent() {
+        assert_eq!([Bytes::new(1), Bytes::MAX].map(oom_score_adjustment), [1_000, 1]);
+    }
 
     #[test]
     fn the_kernels_log_names_the_process() {

@@ -14,9 +14,9 @@ const fn setting(file: &'static str, value: String, required: bool) -> Setting {
 }
 
 /// Returns the settings for cgroup v2. One core is the default weight, 100.
-pub(crate) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Setting> {
+pub(crate) fn unified(cpu: Cpu, memory: Option<Bytes>, tasks: Option<u64>) -> Vec<Setting> {
     let mut settings = vec![
-        setting("memory.max", memory.get().to_string(), true),
+        setting("memory.max", memory.map_or("max".into(), |limit| limit.get().to_string()), true),
         // A replica that has lost one of its processes does not work as intended, so all are killed together.
         setting("memory.oom.group", "1".into(), false),
         setting("cpu.weight", (cpu.millis() / 10).clamp(1, 10_000).to_string(), false),
@@ -26,8 +26,8 @@ pub(crate) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Settin
 }
 
 /// Returns the settings for the memory controller of cgroup v1.
-pub(crate) fn memory(memory: Bytes) -> Vec<Setting> {
-    vec![setting("memory.limit_in_bytes", memory.get().to_string(), true)]
+pub(crate) fn memory(memory: Option<Bytes>) -> Vec<Setting> {
+    vec![setting("memory.limit_in_bytes", memory.map_or("-1".into(), |limit| limit.get().to_string()), true)]
 }
 
 /// Returns the settings for the CPU controller of cgroup v1. One core is the default share, 1024.
@@ -47,12 +47,14 @@ mod tests {
     #[test]
     fn reservations_become_weights_and_limits() {
         let half = Cpu::from_millis(500);
-        let small = Bytes::new(64 << 20);
+        let small = Some(Bytes::new(64 << 20));
         assert_eq!(
             values(&unified(half, small, Some(9))),
             ["memory.max=67108864", "memory.oom.group=1", "cpu.weight=50", "pids.max=9"]
         );
         assert_eq!(values(&memory(small)), ["memory.limit_in_bytes=67108864"]);
+        assert_eq!(values(&memory(None)), ["memory.limit_in_bytes=-1"]);
+        assert_eq!(values(&unified(half, None, None))[0], "memory.max=max");
         assert_eq!(values(&cpu(half)), ["cpu.shares=512"]);
     }
 
@@ -60,7 +62,7 @@ mod tests {
     fn extreme_values_are_clamped() {
         assert_eq!(values(&cpu(Cpu::default())), ["cpu.shares=2"]);
         assert_eq!(values(&cpu(Cpu::MAX)), ["cpu.shares=262144"]);
-        assert!(values(&unified(Cpu::MAX, Bytes::MAX, None)).contains(&"cpu.weight=10000".to_owned()));
-        assert!(values(&unified(Cpu::default(), Bytes::MAX, None)).contains(&"cpu.weight=1".to_owned()));
+        assert!(values(&unified(Cpu::MAX, None, None)).contains(&"cpu.weight=10000".to_owned()));
+        assert!(values(&unified(Cpu::default(), None, None)).contains(&"cpu.weight=1".to_owned()));
     }
 }

@@ -8,8 +8,9 @@ const TASKS_MAX_PERCENT: u64 = 15;
 
 /// Returns the `pids.max` of a replica with this memory limit. The kernel sizes `threads-max` by the same ratio, so a few small
 /// replicas cannot use it up.
-pub(crate) fn task_limit(memory: Bytes) -> Option<u64> {
+pub(crate) fn task_limit(memory: Option<Bytes>) -> Option<u64> {
     const MEMORY_PER_TASK: u64 = 128 << 10;
+    let Some(memory) = memory else { return max_tasks() };
     Some(max_tasks()?.min((memory.get() / MEMORY_PER_TASK).max(256)))
 }
 

@@ -23,6 +23,7 @@ pub mod shim;
 mod start_error;
 pub mod systemd;
 pub mod time;
+mod volume_files;
 
 pub use account::Account;
 pub use start_error::StartError;

@@ -59,7 +59,7 @@ impl Demand {
             cpu: unit.cpu,
             memory: unit.memory,
             resources: unit.resources.clone(),
-            ports: unit.ports.clone(),
+            ports: unit.host_ports(),
             rules: service.rules.clone(),
             one_per_node: service.daemon,
             driver: driver_of(unit).map(str::to_owned),

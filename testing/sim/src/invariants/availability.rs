@@ -219,6 +219,7 @@ mod tests {
                     at: Timestamp::EPOCH,
                     node,
                     address,
+                    link: Default::default(),
                     api,
                     capacity,
                     drivers: Vec::new(),

@@ -100,6 +100,7 @@ mod tests {
                     at: Timestamp::EPOCH,
                     node,
                     address,
+                    link: Default::default(),
                     api,
                     capacity,
                     drivers,

@@ -31,6 +31,7 @@ impl Fleet {
                 at: Timestamp::EPOCH,
                 node,
                 address,
+                link: Default::default(),
                 api,
                 capacity,
                 drivers,

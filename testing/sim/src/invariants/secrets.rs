@@ -84,6 +84,7 @@ mod tests {
             at: Timestamp::EPOCH,
             node: node_name(0),
             address,
+            link: Default::default(),
             api,
             capacity,
             drivers,

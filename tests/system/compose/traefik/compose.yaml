@@ -4,7 +4,6 @@ services:
     image: traefik:v3
     command: ["--providers.file.filename=/etc/traefik/routes.yml", "--log.level=${LOG_LEVEL:-INFO}"]
     ports: ["8088:80"]
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
     configs:
       - {source: routes, target: /etc/traefik/routes.yml}
   whoami:

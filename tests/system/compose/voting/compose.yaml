@@ -15,10 +15,12 @@ services:
       db: {condition: service_healthy}
   redis:
     image: redis:7
+    networks: [back]
     volumes: ["./checks:/checks:ro"]
     healthcheck: {test: sh /checks/redis.sh, interval: 1s}
   db:
     image: postgres:17
+    networks: [back]
     environment: {POSTGRES_PASSWORD: votes}
     healthcheck:
       test: [CMD, pg_isready]

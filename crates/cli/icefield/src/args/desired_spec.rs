@@ -15,6 +15,7 @@ use super::build::BuildArgs;
 use super::builders::BuildersArgs;
 use crate::args::{ClusterArgs, SourceArgs, StackArgs};
 use crate::build_view::BuildView;
+use crate::compose::{ComposeArgs, Prerequisites, default_stack, initial_fleet};
 use crate::platform::{Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
 use crate::selection::Selection;
 use crate::source::{Evaluated, Source, variables};
@@ -25,6 +26,8 @@ use crate::{connect, output, platform};
 pub(crate) struct DesiredSpecArgs {
     #[command(flatten)]
     pub(crate) source: SourceArgs,
+    #[command(flatten)]
+    pub(crate) compose: ComposeArgs,
     #[command(flatten)]
     pub(crate) part: StackArgs,
     /// Use the spec of this earlier version (see `icefield cluster history`) instead of a file's. Secrets and `icefield service scale` keep
@@ -51,6 +54,10 @@ impl DesiredSpecArgs {
         allow_unplaced: bool,
         intent: Intent,
     ) -> Result<Delegation<'a>, CommandError> {
+        if self.compose.is_given() && (self.on.on.is_some() || self.version.is_some() || !self.only.is_empty()) {
+            return Err(CommandError::new("--on, --only and --version cannot be used with a Compose project")
+                .hint("convert it with `icefield import`"));
+        }
         let Some(platform) = self.on.on else { return Ok(None) };
         if self.version.is_some() || !self.only.is_empty() || self.part.stack.is_some() {
             return Err(platform::unsupported("--version, --only or --stack", platform));
@@ -72,8 +79,8 @@ impl DesiredSpecArgs {
         cluster: &ClusterArgs,
         (build, builders): (&BuildArgs, &BuildersArgs),
     ) -> Result<DesiredSpec, CommandError> {
-        let name = self.part.stack.as_ref();
-        let mut stack = name.cloned().map(Stack::new);
+        let mut stack = self.part.stack.clone().map(Stack::new);
+        let mut prerequisites = Prerequisites::default();
         let mut selection = None;
         let mut infrastructure = Infrastructure::default();
         let spec = if let Some(version) = self.version {
@@ -82,28 +89,42 @@ impl DesiredSpecArgs {
         } else if !self.only.is_empty() {
             selection.insert(Selection::load(cluster, &self.source, &self.only, (build, builders))?).spec.clone()
         } else {
-            let mut source = Source::find(&self.source)?;
-            if let Some(stack) = &mut stack {
-                let applied_spec = connect::runtime()?.block_on(applied_spec(&connect::require(cluster)?))?;
-                source = source.with_team(Some(team_context(&stack.name, applied_spec)?));
-                stack.variables = variables(&self.source.define)?;
+            let mut source = Source::find_project(&self.source, &self.compose)?;
+            if stack.is_none() {
+                stack = default_stack(cluster, &source)?.map(Stack::new);
             }
-            let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
+            if let Some(stack) = &mut stack {
+                let client = connect::require(cluster)?;
+                let applied = connect::runtime()?.block_on(async {
+                    if source.project_name().is_none() || client.spec().await?.is_some() {
+                        return applied_spec(&client).await;
+                    }
+                    let fleet = initial_fleet(&client, stack.name.team(), &source).await?;
+                    Ok(prerequisites.fleet.insert(fleet).clone())
+                })?;
+                let team = team_context(&stack.name, applied)?;
+                prerequisites.namespace = Some(team.namespace.clone());
+                source = source.with_team(Some(team));
+                // Releases show their variables, and those of a Compose project may be the values of secrets.
+                if source.project_name().is_none() {
+                    stack.variables = variables(&self.source.define)?;
+                }
+            }
+            let Evaluated { mut spec, infrastructure: own, secrets, .. } = source.load()?;
+            prerequisites.secrets = secrets;
             infrastructure = own;
-            let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
+            let mut bases = stack.is_none() && spec.bases.values().any(Base::needs_build);
             if bases && connect::is_dev_cluster(&connect::require(cluster)?) {
                 output::print_to_stderr("Bases are skipped: a dev cluster does not change this machine's system.\n");
                 bases = false;
             }
-            build.on(builders, cluster)?.build(
-                &mut spec,
-                &Scope { directory: source.directory(), bases },
-                &BuildView::new(build.logs),
-            )?;
-            if name.is_some() { spec.into_workloads() } else { spec }
+            let mut options = build.on(builders, cluster)?;
+            options.live_binds = stack.is_none() && connect::is_dev_source(cluster, source.path())?;
+            options.build(&mut spec, &Scope { directory: source.directory(), bases }, &BuildView::new(build.logs))?;
+            if stack.is_some() { spec.into_workloads() } else { spec }
         };
         let request = ApplyRequest { stack, take_over: self.take_over, ..ApplyRequest::unconditional(spec) };
-        Ok(DesiredSpec { request, selection, infrastructure })
+        Ok(DesiredSpec { request, selection, infrastructure, prerequisites })
     }
 }
 
@@ -114,6 +135,7 @@ pub(crate) struct DesiredSpec {
     pub(crate) selection: Option<Selection>,
     /// The infrastructure definitions, if the whole fleet file is applied.
     pub(crate) infrastructure: Infrastructure,
+    pub(crate) prerequisites: Prerequisites,
 }
 
 /// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.

@@ -23,7 +23,8 @@ pub struct ClusterArgs {
 /// A source file and the variables passed into it.
 #[derive(Debug, Clone, Args)]
 pub struct SourceArgs {
-    /// A .star file, a directory with icefield.star, or a spec as JSON (`icefield check --json` prints one).
+    /// A .star file, a directory with icefield.star, or a spec as JSON (`icefield check --json` prints one). `dev`, `check`, `plan`
+    /// and `apply` also take a Compose file or its directory.
     #[arg(value_name = "FILE", default_value = ".")]
     pub file: PathBuf,
     /// Set var("NAME") in the file; may be repeated.

@@ -18,6 +18,7 @@ use crate::args::ClusterArgs;
 use crate::args::build::BuildArgs;
 use crate::args::builders::BuildersArgs;
 use crate::args::desired_spec::DesiredSpecArgs;
+use crate::compose::Prerequisites;
 use crate::platform::{Delegation, Intent, Platform};
 use crate::render::LiveText;
 use crate::saved_plan::SavedPlan;
@@ -77,6 +78,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         Some((request, report)) => ((request, None), Some(report)),
         None => {
             let own = spec_args.request(cluster, (&arguments.build, &arguments.builders))?;
+            prepare(cluster, own.prerequisites, arguments.yes)?;
             ((own.request, own.selection), None)
         }
     };
@@ -131,6 +133,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         }
         wait_unless_detached(&client, &applied.revision, scope, arguments).await
     })
+}
+
+/// Makes the changes that must precede the plan, after a confirmation of their own.
+fn prepare(cluster: &ClusterArgs, prerequisites: Prerequisites, yes: bool) -> Result<(), CommandError> {
+    let changes = prerequisites.describe();
+    if changes.is_empty() {
+        return Ok(());
+    }
+    output::print(&changes)?;
+    let client = connect::require(cluster)?;
+    if !yes && !confirmed(&format!("Do this now at {}?", client.servers().first().map_or("", |url| url)))? {
+        return Err(CommandError::new("not applied"));
+    }
+    connect::runtime()?.block_on(prerequisites.establish(&client))
 }
 
 /// Uploads the packages and Nix closures that a spec refers to.

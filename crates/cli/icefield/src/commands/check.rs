@@ -3,6 +3,7 @@ use icefield_command::CommandError;
 use icefield_command::paint::style;
 
 use crate::args::{JsonArgs, SourceArgs};
+use crate::compose::ComposeArgs;
 use crate::output;
 use crate::render::count;
 use crate::source::{Evaluated, Source};
@@ -15,16 +16,18 @@ pub(crate) struct CheckArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
+    compose: ComposeArgs,
+    #[command(flatten)]
     json: JsonArgs,
 }
 
 pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
-    let source = Source::find(&arguments.source)?;
+    let source = Source::find_project(&arguments.source, &arguments.compose)?;
     let Evaluated { spec, infrastructure, .. } = source.load()?;
     // Only a warning: priorities that are already applied are allowed, and only a cluster knows those.
     for problem in spec.excessive_priorities(None).iter() {
         let head = style("warning:").for_stderr().yellow().bold();
-        output::print_to_stderr(&format!("{head} {}: {problem}\n", source.path().display()));
+        output::print_to_stderr(&format!("{head} {}: {problem}\n", source.origin().display()));
     }
     if arguments.json.json {
         output::json_text(&spec.canonical_json())?;
@@ -40,7 +43,7 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
             .concat();
         output::line(&format!(
             "{}: cluster {}, {}, {} with {}{daemons}{others}; spec {}",
-            source.path().display(),
+            source.origin().display(),
             spec.cluster,
             count(spec.node_count(), "node"),
             count(spec.services.len() as u64, "service"),

@@ -8,7 +8,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
-use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
+use icefield_emit::{Emitter, EnvoyGateway, File, Target, agentless_warnings, nix_string, use_node_ports};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, referenced_files};
@@ -168,7 +168,8 @@ fn write_nodes(
     arguments: &CompileArgs,
     start: Instant,
 ) -> Result<(), CommandError> {
-    let (spec, left_out) = without_proxies(&spec);
+    agentless_warnings(&spec).iter().for_each(|warning| warn(warning));
+    let (spec, left_out) = without_agents(&spec);
     for name in left_out {
         let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor authorized" } else { "" };
         warn(&format!("{name} is skipped, because only agents run Icefield's proxy{effect}"));
@@ -273,9 +274,11 @@ fn warn_about_gaps(spec: &Spec) {
     }
 }
 
-fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
+/// Returns the spec for nodes without agents, and the proxies that it leaves out.
+fn without_agents(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
     let mut rest = spec.clone();
     let left_out = rest.remove_proxies();
+    use_node_ports(&mut rest);
     (rest.resolve(), left_out)
 }
 
@@ -287,7 +290,7 @@ fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<No
 
 /// Writes a file for each gateway. Its endpoints are those of the files for nodes.
 fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
-    let (rest, _) = without_proxies(spec);
+    let (rest, _) = without_agents(spec);
     let endpoints = endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1);
     let mut files = Vec::new();
     for (name, gateway) in spec.gateways() {

@@ -8,6 +8,7 @@ use icefield_spec::Millis;
 
 use crate::args::SourceArgs;
 use crate::args::build::BuildArgs;
+use crate::compose::ComposeArgs;
 use crate::dev;
 use crate::dev::Options;
 use crate::output::Terminal;
@@ -22,6 +23,8 @@ use crate::source::Source;
 pub(crate) struct DevArgs {
     #[command(flatten)]
     source: SourceArgs,
+    #[command(flatten)]
+    compose: ComposeArgs,
     /// Persist the cluster's state in this directory across restarts
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -45,7 +48,7 @@ pub(crate) struct DevArgs {
     #[arg(long, help_heading = "Running in the background")]
     detach: bool,
     /// With --detach: the timeout for everything to become healthy
-    #[arg(long, value_name = "TIME", default_value = "60s", help_heading = "Running in the background")]
+    #[arg(long, value_name = "TIME", default_value = "5m", help_heading = "Running in the background")]
     timeout: Millis,
     /// Stop the cluster that runs in the background (the one in --data, if that is given)
     #[arg(long, conflicts_with = "detach", help_heading = "Running in the background")]
@@ -113,7 +116,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     if git.is_some() && arguments.source.file.as_os_str() == "." {
         arguments.source.file = DevGit::fleet()?;
     }
-    let source = Source::find(&arguments.source)?;
+    let source = Source::find_project(&arguments.source, &arguments.compose)?;
     let temporary = arguments.temporary || arguments.data.is_none();
     let data = match &arguments.data {
         Some(data) => data.clone(),
@@ -124,7 +127,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
         data,
         temporary,
         sample: arguments.sample,
-        build: arguments.build.options(),
+        build: icefield_build::BuildOptions { live_binds: true, ..arguments.build.options() },
         servers: arguments.servers,
         secrets: DevSecrets::parse(&arguments.secret)?,
         git,
@@ -138,7 +141,9 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
 
 /// Returns the arguments of the background process.
 fn background(arguments: &DevArgs, options: &Options) -> Vec<OsString> {
-    let mut all: Vec<OsString> = vec![options.source.path().into(), "--data".into(), options.data.clone().into()];
+    let file =
+        if options.source.project_name().is_some() { arguments.source.file.as_path() } else { options.source.path() };
+    let mut all: Vec<OsString> = vec![file.into(), "--data".into(), options.data.clone().into()];
     all.extend(["--servers".into(), options.servers.to_string().into()]);
     if options.temporary {
         all.push("--temporary".into());
@@ -151,6 +156,7 @@ fn background(arguments: &DevArgs, options: &Options) -> Vec<OsString> {
         all.extend(git.keys.iter().flat_map(|file| ["--ssh-key".into(), file.into()]));
     }
     all.extend(options.build.arguments());
+    all.extend(arguments.compose.arguments());
     for define in &arguments.source.define {
         all.extend(["-D".into(), define.into()]);
     }

@@ -98,6 +98,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         )
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
+    if installation.agent && !survey.missing_packages.is_empty() {
+        let warning = format!("{place} lacks programs that the cluster network needs; {}", install_hint(&survey));
+        output::line(&format!("{} {warning}", style("!").yellow()))?;
+    }
     let steps = installation.steps(&survey);
     let Installation { name, address, .. } = &installation;
     let roles = [("a server", installation.server), ("a node", installation.agent)];
@@ -288,11 +292,12 @@ impl InstallArgs {
             CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
                 .hint("choose one with --address")
         })?;
-        if !self.no_agent && is_public(address) && !survey.has_nft && !survey.is_nixos {
+        let lacks_nft = survey.missing_packages.iter().any(|package| package == "nftables");
+        if !self.no_agent && is_public(address) && lacks_nft && !survey.is_nixos {
             return Err(CommandError::new(format!(
                 "{address} is public, and {place} has no nftables to protect its replicas"
             ))
-            .hint("Debian: apt install nftables"));
+            .hint(install_hint(survey)));
         }
         Ok(address)
     }
@@ -353,6 +358,14 @@ impl InstallArgs {
             None => connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL)),
         }
     }
+}
+
+/// Says how the machine gets the programs that it lacks.
+fn install_hint(survey: &HostFacts) -> String {
+    if survey.is_nixos {
+        return "on NixOS, they come with the node's base".into();
+    }
+    format!("on Debian: apt install {}", survey.missing_packages.join(" "))
 }
 
 /// Returns true if `bundle` has the CA that `token` names.

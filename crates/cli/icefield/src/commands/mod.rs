@@ -38,5 +38,3 @@ pub(crate) mod status;
 pub(crate) mod volume;
 pub(crate) mod wait;
 mod watch;
-
-pub(crate) use import::compose::{ComposeDirectory, find_compose_file};

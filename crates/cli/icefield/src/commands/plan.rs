@@ -77,12 +77,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
     let mut systems = Vec::new();
     let (report, schedule) = match client {
         Some(client) => {
-            let (request, infrastructure);
-            DesiredSpec { request, selection, infrastructure } =
+            let DesiredSpec { mut request, selection: selected, infrastructure, prerequisites } =
                 spec_args.request(cluster, (&arguments.build, &arguments.builders))?;
+            selection = selected;
             let schedule = schedule_of(&request.spec, &infrastructure, true)?;
             let runtime = connect::runtime()?;
-            let report = runtime.block_on(client.plan(&request))?;
+            let report = runtime.block_on(prerequisites.preview(&client, &mut request, arguments.out.is_some()))?;
             if let Some(selection) = &selection {
                 selection.check_basis(&report)?;
             }
@@ -105,7 +105,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {
-            let Evaluated { spec, infrastructure, .. } = Source::find(&spec_args.source)?.load()?;
+            let Evaluated { spec, infrastructure, .. } =
+                Source::find_project(&spec_args.source, &spec_args.compose)?.load()?;
             let schedule = schedule_of(&spec, &infrastructure, false)?;
             (icefield_cluster::view::offline_report(&spec.resolve()).0, schedule)
         }

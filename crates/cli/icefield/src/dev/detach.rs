@@ -13,6 +13,7 @@ use icefield_dev_cluster::{Layout, UNSET_SECRET_PREFIX, nodes_to_start, skip_unr
 use icefield_spec::{Revision, Spec};
 
 use super::local_drivers;
+use super::published::PublishedPorts;
 use super::session::{Options, already_running, reject_second_cluster};
 use crate::args::build::build_services;
 use crate::commands::apply::follow;
@@ -49,7 +50,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         .arg("dev")
         .args(arguments)
         .arg("--background")
-        .stdin(Stdio::null())
+        .stdin(crate::stdin::replay()?.unwrap_or_else(Stdio::null))
         .stdout(file.try_clone()?)
         .stderr(file)
         .spawn()
@@ -88,14 +89,19 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             output::line(line)?;
         }
         output::line("running in the background (stop it with `icefield dev --stop`)")?;
-        for website in websites(&spec, &client.status(None, connect::NO_WAIT).await?) {
-            output::line(&format!("  {website}"))?;
+        let mut status = client.status(None, connect::NO_WAIT).await?;
+        let published = PublishedPorts::of(&spec);
+        let on_localhost = published.lines(&status);
+        status.services.retain(|service| !published.has_service(&service.name));
+        for address in on_localhost.into_iter().chain(websites(&spec, &status)) {
+            output::line(&format!("  {address}"))?;
         }
         let api = &running.urls()[0];
         running
             .token()
             .iter()
             .try_for_each(|token| output::line(&format!("  dashboard: {}", dashboard::address(api, token))))?;
+        output::line(&format!("  log, with errors in later edits: {}", log.display()))?;
         // The API requires the token.
         output::line(&format!("  API: curl -H \"Authorization: Bearer $(icefield dev token)\" {api}/v1/status"))?;
         if let Some(git) = running.git {

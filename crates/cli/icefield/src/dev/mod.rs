@@ -1,6 +1,7 @@
 //! The terminal side of `icefield dev`. The cluster itself is `icefield-dev-cluster`.
 
 mod detach;
+mod published;
 mod session;
 mod token;
 mod tracked_apply;

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::local_drivers;
+use super::published::PublishedPorts;
 use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
 use crate::commands::dashboard;
@@ -80,7 +81,14 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         let nix = options.build.nix.clone();
         let file = options.source.path().to_path_buf();
         let cluster = DevCluster::new(layout.clone(), file, options.temporary, nix, notes)?;
-        let mut session = Session { options, layout: &layout, cluster, noted, live: LiveText::new(Term::stdout()) };
+        let mut session = Session {
+            published: PublishedPorts::default(),
+            options,
+            layout: &layout,
+            cluster,
+            noted,
+            live: LiveText::new(Term::stdout()),
+        };
         let mut end = ShutdownSignals::listen()?;
         let result = tokio::select! {
             result = session.run(evaluated, nodes) => result,
@@ -153,6 +161,8 @@ struct Session<'a> {
     cluster: DevCluster,
     noted: mpsc::UnboundedReceiver<String>,
     live: LiveText,
+    /// The ports that the applied file publishes.
+    published: PublishedPorts,
 }
 
 impl Session<'_> {
@@ -184,9 +194,10 @@ impl Session<'_> {
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
         wait_for_agents(&client, &nodes).await;
+        self.published = PublishedPorts::of(&evaluated.spec);
         let live = &mut self.live;
         let secrets = &self.options.secrets;
-        set_provided(&client, secrets).await?;
+        set_provided(&client, &secrets.clone().with_defaults(&evaluated.secrets)).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
         self.follow(&client, files, TrackedApply::new(applied, start)).await
     }
@@ -303,12 +314,19 @@ impl Session<'_> {
         wait_for_agents(client, &nodes).await;
         let live = &mut self.live;
         let secrets = &self.options.secrets;
+        if !evaluated.secrets.is_empty()
+            && let Err(error) = set_provided(client, &secrets.clone().with_defaults(&evaluated.secrets)).await
+        {
+            return self.reject(&error);
+        }
         let start = Instant::now();
+        let published = PublishedPorts::of(&evaluated.spec);
         // The applied revision may differ from the one that was sent, because it includes the versions of secrets.
         let applied = match apply(client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await {
             Ok(applied) => applied,
             Err(error) => return self.reject(&error),
         };
+        self.published = published;
         let revision = applied.revision;
         self.cluster.stop_other_nodes(&nodes, &Terminal).await;
         self.live.note(&format!("{} rolling out spec {}", style("…").yellow(), revision.short()))?;
@@ -328,6 +346,7 @@ impl Session<'_> {
         if !self.live.is_live() {
             self.live.show(&render::status(status, usize::MAX))?;
         }
+        self.published.lines(status).iter().try_for_each(|line| self.live.note(line))?;
         self.live.note(&updates)
     }
 

@@ -48,7 +48,7 @@ fn data_directories(directories: &[PathBuf]) -> Finding {
 fn keys(directories: &[PathBuf]) -> Finding {
     let mut open = Vec::new();
     for directory in directories {
-        for (path, metadata) in files(directory) {
+        for (path, metadata) in files(directory).chain(files(&directory.join("network"))) {
             if metadata.permissions().mode() & NON_OWNER_BITS != 0 && holds_keys(&path) {
                 open.push(format!("{} is readable by others ({})", path.display(), mode(&path)));
             }
@@ -60,7 +60,8 @@ fn keys(directories: &[PathBuf]) -> Finding {
 /// Returns true for files with private keys, or with state that is just as secret.
 fn holds_keys(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let named = ["identity.pem", "joining.pem", "secrets.key", "founding.json", "admin-token", "snapshot"];
+    let named =
+        ["identity.pem", "joining.pem", "secrets.key", "wireguard.key", "founding.json", "admin-token", "snapshot"];
     named.contains(&&*name) || name.starts_with("log-")
 }
 

@@ -8,13 +8,16 @@ use icefield_command::CommandError;
 use icefield_spec::Name;
 
 use super::{OnArgs, Platform};
-use crate::commands::find_compose_file;
+use crate::compose::is_compose_project;
 
 /// The limit on the total size of imported manifests, in bytes.
 pub const MAX_INPUT_SIZE: usize = 32 << 20;
 
 /// The maximum directory depth to search for manifests.
 const MAX_DEPTH: usize = 3;
+
+/// The file names that Kustomize looks for.
+const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 
 /// The options of `import`.
 #[derive(Debug)]
@@ -29,29 +32,38 @@ pub struct ManifestImport<'a> {
 }
 
 impl ManifestImport<'_> {
-    /// Returns the platform that the input is from; `None` for Compose files and flakes. Stdin is left for the add-on.
+    /// Returns the platform that the input is from; `None` for Compose files and flakes.
     pub(crate) fn platform(&self) -> Result<Option<Platform>, CommandError> {
         let source = self.source;
         if self.on.on.is_some() {
             return Ok(self.on.on);
         }
         if source == Path::new("-") {
-            return Ok(Some(Platform::Kubernetes));
+            return Ok(if is_compose_file(crate::stdin::text()?) { None } else { Some(Platform::Kubernetes) });
         }
         if source.join("Chart.yaml").exists() {
             return Err(CommandError::new("a Helm chart must be rendered first")
                 .hint(format!("helm template {} | icefield import -", source.display())));
         }
-        if source.is_dir() && (source.join("flake.nix").exists() || find_compose_file(source).is_some()) {
+        if source.is_dir() && (source.join("flake.nix").exists() || is_compose_project(source)) {
             return Ok(None);
         }
-        Ok(if self.read()?.is_empty() { None } else { Some(Platform::Kubernetes) })
+        Ok(if self.kustomization().is_none() && self.read()?.is_empty() { None } else { Some(Platform::Kubernetes) })
+    }
+
+    /// Returns the directory that Kustomize must render, if `source` is or has a kustomization.
+    pub fn kustomization(&self) -> Option<PathBuf> {
+        let source = std::path::absolute(self.source).ok()?;
+        if KUSTOMIZATIONS.iter().any(|name| source.ends_with(name)) {
+            return source.parent().map(Path::to_owned);
+        }
+        KUSTOMIZATIONS.iter().any(|name| source.join(name).is_file()).then_some(source)
     }
 
     /// Returns the text of each manifest file in `source`. Fails if they exceed [`MAX_INPUT_SIZE`].
     pub fn read(&self) -> Result<Vec<String>, CommandError> {
         let texts = if self.source == Path::new("-") {
-            read(io::stdin().lock(), MAX_INPUT_SIZE).map(|text| vec![text])
+            Ok(vec![crate::stdin::text()?.to_owned()])
         } else {
             manifests(self.source)
         };
@@ -62,6 +74,10 @@ impl ManifestImport<'_> {
     pub fn write(&self, starlark: &str) -> Result<(), CommandError> {
         crate::commands::import::write(self.out, starlark)
     }
+}
+
+fn is_compose_file(text: &str) -> bool {
+    !is_manifest(text) && ["services:", "include:", "\"services\""].iter().any(|key| text.contains(key))
 }
 
 /// True if the input looks like Kubernetes manifests rather than a Compose file.
@@ -79,7 +95,7 @@ fn read(from: impl Read, most: usize) -> io::Result<String> {
     }
 }
 
-/// Reads the manifests in a file, or below a directory in the order of their paths.
+/// Reads the manifests in a file, or below a directory in the order of their names, with subdirectories last.
 fn manifests(source: &Path) -> io::Result<Vec<String>> {
     let mut open = vec![(source.to_owned(), 0)];
     let mut texts = Vec::new();
@@ -89,9 +105,16 @@ fn manifests(source: &Path) -> io::Result<Vec<String>> {
         let Ok(found) = (if depth == 0 { fs::metadata(&path) } else { fs::symlink_metadata(&path) }) else { continue };
         let is_hidden = depth > 0 && path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         if found.is_dir() && depth < MAX_DEPTH && !is_hidden {
+            // The files of an overlay or a chart are patches and templates, not whole objects.
+            if let Some(name) = KUSTOMIZATIONS.iter().chain(&["Chart.yaml"]).find(|name| path.join(name).exists()) {
+                return Err(io::Error::other(format!(
+                    "{} has a {name}; import one such directory at a time",
+                    path.display()
+                )));
+            }
             let mut entries: Vec<PathBuf> =
                 fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-            entries.sort();
+            entries.sort_by_cached_key(|entry| (entry.is_dir(), entry.clone()));
             open.extend(entries.into_iter().rev().map(|entry| (entry, depth + 1)));
         } else if found.is_file()
             && path.extension().is_some_and(|ending| ["yaml", "yml", "json"].iter().any(|own| ending == *own))

@@ -110,6 +110,7 @@ impl SpecSource<'_> {
         let Self { platform, source, build } = self;
         let source = Source::find(source)?.with_default(PLATFORM_VARIABLE, platform.name());
         let mut spec = source.load()?.spec;
+        packages::upload_binds(&mut spec, source.directory())?;
         packages::pack(&mut spec, source.directory())?;
         // Closures are built for the systems of the declared machines, and a file for another platform may have none.
         let has_machines = spec.node_count() > 0;

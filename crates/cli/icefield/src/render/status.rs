@@ -128,7 +128,7 @@ pub(crate) fn replicas(services: &[ServiceStatus]) -> String {
     if services.iter().all(|service| service.replicas.is_empty()) {
         return String::new();
     }
-    let mut table = Table::new(["REPLICA", "NODE", "STATE", "PID", "PORTS", "RESTARTS", "NOTE"]);
+    let mut table = Table::new(["REPLICA", "NODE", "STATE", "PID", "IP", "PORTS", "RESTARTS", "NOTE"]);
     for service in services {
         for replica in &service.replicas {
             let ports: Vec<String> = replica.ports.iter().map(|(name, port)| format!("{name}={port}")).collect();
@@ -137,6 +137,7 @@ pub(crate) fn replicas(services: &[ServiceStatus]) -> String {
                 replica.node.as_ref().map(ToString::to_string).unwrap_or_default(),
                 replica_state(replica.state).to_string(),
                 replica.pid.map(|pid| pid.to_string()).unwrap_or_default(),
+                replica.ip.map(|ip| ip.to_string()).unwrap_or_default(),
                 ports.join(" "),
                 if replica.restarts > 0 { replica.restarts.to_string() } else { String::new() },
                 replica.message.clone().unwrap_or_default(),

@@ -24,9 +24,9 @@ struct TopReplica {
     node: Name,
     /// The CPU usage in millicores.
     cpu_millis: u64,
-    /// The memory in bytes, and its limit.
+    /// The memory in bytes, and its limit if it has one.
     memory: u64,
-    memory_limit: u64,
+    memory_limit: Option<u64>,
     restarts: u32,
 }
 
@@ -37,6 +37,7 @@ struct UsageTotals {
     cpu: u64,
     memory: u64,
     limit: u64,
+    has_unlimited: bool,
     restarts: u32,
 }
 
@@ -67,7 +68,7 @@ impl Top {
                     node: node.node.clone(),
                     cpu_millis: cpu,
                     memory: used.memory.get(),
-                    memory_limit: used.memory_limit.get(),
+                    memory_limit: used.memory_limit.map(Bytes::get),
                     restarts: restarts.get(&used.replica).copied().unwrap_or(0),
                 });
             }
@@ -100,7 +101,8 @@ impl Top {
                 sum.replicas += 1;
                 sum.cpu += replica.cpu_millis;
                 sum.memory += replica.memory;
-                sum.limit += replica.memory_limit;
+                sum.limit = sum.limit.saturating_add(replica.memory_limit.unwrap_or(0));
+                sum.has_unlimited |= replica.memory_limit.is_none();
                 sum.restarts += replica.restarts;
             }
         }
@@ -129,12 +131,13 @@ impl UsageTotals {
     fn cells(&self, name: String, capacity: Option<(Cpu, Bytes)>) -> [String; 5] {
         let cpu = Cpu::from_millis(self.cpu);
         let cpu = capacity.map_or_else(|| cpu.to_string(), |(all, _)| format!("{cpu} of {all}"));
-        let limit = capacity.map_or(self.limit, |(_, memory)| memory.get());
+        let limit = capacity.map(|(_, memory)| memory.get()).or((!self.has_unlimited).then_some(self.limit));
         [name, self.replicas.to_string(), cpu, of(self.memory, limit), self.restarts.to_string()]
     }
 }
 
-fn of(used: u64, limit: u64) -> String {
+fn of(used: u64, limit: Option<u64>) -> String {
+    let Some(limit) = limit else { return amount(Bytes::new(used)) };
     format!("{} of {}", amount(Bytes::new(used)), amount(Bytes::new(limit)))
 }
 
@@ -151,7 +154,7 @@ mod tests {
             run: *run,
             cpu_time: *cpu_time,
             memory: Bytes::new(10 << 20),
-            memory_limit: Bytes::new(64 << 20),
+            memory_limit: Some(Bytes::new(64 << 20)),
         });
         let node = NodeUsage { node: "n1".parse().unwrap(), at: Millis::new(at), replicas: replicas.collect() };
         Usage { schema: SCHEMA, nodes: vec![node], unreachable: vec!["n2".parse().unwrap()] }

@@ -147,10 +147,14 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
             "has more than {MAX_SHUTDOWN} of drain and stop_grace, which needs namespace(privileged = True)"
         ));
     }
+    // A quota counts requests.
+    if unit.is_burstable() && quota.memory.is_some() && !quota.privileged {
+        missing.push("must have no memory_limit above its memory, because its namespace has a memory quota".into());
+    }
     for taint in rules.tolerate.iter().filter(|taint| !quota.taints.contains(*taint)) {
         missing.push(format!("tolerates a taint, which needs namespace(taints = [{taint:?}])"));
     }
-    for (key, Volume { source, size }) in &unit.volumes {
+    for (key, Volume { source, size, .. }) in &unit.volumes {
         // The agent mounts it as root, with the node's credentials.
         if !source.is_host() && !quota.volumes.contains(source) {
             missing.push(format!("mounts {}, which needs the same entry in namespace(volumes = […])", source.device()));
@@ -176,7 +180,7 @@ fn new_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Itera
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Affinity, Bytes, SecretVersion};
+    use icefield_spec::{Affinity, Bytes, MemoryLimit, SecretVersion};
 
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
@@ -193,6 +197,18 @@ mod tests {
         let company = |text: &&str| Affinity { service: name(text), label: Affinity::same_node() };
         spec.services.get_mut("shop/web").unwrap().rules.anti_affinity = anti_affinity.iter().map(company).collect();
         spec
+    }
+
+    #[test]
+    fn a_memory_limit_does_not_escape_a_quota() {
+        let mut unit = crate::state::sample::unit("1");
+        let quota = Quota { memory: Some(Bytes::new(1 << 40)), ..Quota::default() };
+        let above = MemoryLimit::AtMost(Bytes::new(unit.memory.get() + 1));
+        for (limit, violations) in [(MemoryLimit::AtMost(unit.memory), 0), (above, 1), (MemoryLimit::Unlimited, 1)] {
+            unit.memory_limit = Some(limit);
+            assert_eq!(missing_grants(&quota, &Rules::default(), &unit).len(), violations, "{limit}");
+            assert!(missing_grants(&Quota::default(), &Rules::default(), &unit).is_empty());
+        }
     }
 
     #[test]

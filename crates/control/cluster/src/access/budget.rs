@@ -93,7 +93,7 @@ impl TenantUsage {
         let units = services.iter().map(|service| (&service.namespace, &service.unit, replicas(service).max(1)));
         for (namespace, unit, replicas) in units.chain(jobs.iter().map(|job| (&job.namespace, &job.unit, 1))) {
             used.extend(unit.uses.iter().map(|service| (namespace, service)));
-            let dynamic_ports = unit.ports.values().filter(|port| port.number().is_none()).count();
+            let dynamic_ports = unit.host_ports().values().filter(|port| port.number().is_none()).count();
             usage.dynamic_ports = usage.dynamic_ports.max(dynamic_ports as u64);
             usage.used_ports += unit.used_ports.values().map(|ports| ports.len() as u64).sum::<u64>();
             let sizes = unit.volumes.values().filter_map(|volume| volume.size).chain([unit.memory]).map(Bytes::get);

@@ -22,6 +22,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         log_sinks,
         push,
         telemetry,
+        network,
         mesh,
         declared_by,
     } = after;
@@ -40,6 +41,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     }
     if before.policy != *policy {
         found.push("the policy".into());
+    }
+    if before.network != *network {
+        found.push("the cluster network".into());
     }
     if before.telemetry != *telemetry {
         found.push("the telemetry".into());

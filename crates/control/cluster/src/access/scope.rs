@@ -63,7 +63,10 @@ impl<'a> Scope<'a> {
         }
         match condition.subject.split_once('/') {
             None | Some(("server" | "node", _)) => true,
-            Some(("service" | "job" | "volume", name)) => self.has_namespace(namespace_in(name)),
+            Some(("volume", owner)) => {
+                owner.parse::<icefield_api::VolumeOwner>().is_ok_and(|owner| self.has(&owner.service))
+            }
+            Some(("service" | "job", name)) => self.has_namespace(namespace_in(name)),
             Some(("objective", name)) => {
                 self.has_namespace(name.rsplit_once('/').and_then(|(service, _)| namespace_in(service)))
             }
@@ -119,6 +122,7 @@ impl<'a> Scope<'a> {
             mut log_sinks,
             push,
             telemetry: _,
+            network,
             mesh,
             declared_by,
         } = spec.clone();
@@ -151,6 +155,7 @@ impl<'a> Scope<'a> {
             log_sinks,
             push,
             telemetry: None,
+            network,
             mesh,
             declared_by,
         }

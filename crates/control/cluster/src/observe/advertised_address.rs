@@ -4,6 +4,7 @@ use icefield_api::{AgentUrl, Heartbeat, Line};
 use icefield_spec::{Host, Name};
 
 use crate::State;
+use crate::state::NodeRecord;
 
 /// The reason why a node's advertised address is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,6 +12,11 @@ pub enum AddressRejection {
     /// A URL does not use TLS.
     #[error("invalid agent URL {0}: this cluster requires https")]
     Plain(AgentUrl),
+    /// WireGuard could not tell it from another node.
+    #[error(
+        "node {0} has the same WireGuard key; if this machine is a clone, delete network/wireguard.key in its agent's directory"
+    )]
+    ForeignKey(Name),
     /// Its address is declared for another node.
     #[error("{address} is declared as the address of node {other}; give {node} its own with --address")]
     ForeignAddress {
@@ -30,7 +36,7 @@ pub enum AddressRejection {
 /// removed, and the node's message says so. The node then works without logs or without sharing closures.
 ///
 /// # Errors
-/// A URL is without TLS, or the address is declared for another node.
+/// A URL is without TLS, or the address or the WireGuard key is that of another node.
 pub fn check_advertised_address(
     state: &State,
     node: &Name,
@@ -50,6 +56,13 @@ pub fn check_advertised_address(
         let other = other.clone();
         return Err(AddressRejection::ForeignAddress { node, address, other });
     }
+    if let Some(other) = other_key_owner(state, node, heartbeat) {
+        return Err(AddressRejection::ForeignKey(other.clone()));
+    }
+    if heartbeat.link.behind_nat {
+        // Nobody could download from it.
+        heartbeat.cache = None;
+    }
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
     let address = heartbeat.address.clone();
     let is_own = |url: &AgentUrl| *url.host() == address || Some(url.host()) == from.as_ref();
@@ -64,6 +77,16 @@ pub fn check_advertised_address(
         heartbeat.message = Some(Line::from(elsewhere.into_iter().chain(own_message).collect::<Vec<_>>().join("; ")));
     }
     Ok(())
+}
+
+/// Returns another node that has registered the WireGuard key in `heartbeat`.
+fn other_key_owner<'s>(state: &'s State, node: &Name, heartbeat: &Heartbeat) -> Option<&'s Name> {
+    let key = heartbeat.link.key.as_ref()?;
+    let has_it = |record: &NodeRecord| !record.removed && record.link.key.as_ref() == Some(key);
+    if state.nodes.get(node).is_some_and(has_it) {
+        return None;
+    }
+    state.nodes.iter().find(|(_, record)| has_it(record)).map(|(name, _)| name)
 }
 
 /// Returns another node that the spec declares with this address, unless it declares `node` with it, too.

@@ -52,7 +52,7 @@ impl Observations {
             services.extend(after.services.keys().filter(has_changed).cloned());
             nodes.extend(before.nodes.diff(&after.nodes).filter_map(|item| match item {
                 DiffItem::Update { old: (node, old), new: (_, new) } => {
-                    (old.lost != new.lost || old.address != new.address).then(|| node.clone())
+                    (old.lost != new.lost || old.address != new.address || old.link != new.link).then(|| node.clone())
                 }
                 DiffItem::Add(..) | DiffItem::Remove(..) => None,
             }));

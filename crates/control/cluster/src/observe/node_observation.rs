@@ -48,6 +48,8 @@ pub(crate) struct NodeObservation {
     pub(crate) disk: Option<FullDisk>,
     /// The dynamic ports occupied by unmanaged processes.
     pub(crate) foreign_ports: BTreeSet<u16>,
+    /// The reason why the cluster network does not work on the node.
+    pub(crate) network_error: Option<String>,
     /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on the node, but whose logs are still there.
@@ -100,6 +102,7 @@ impl NodeObservation {
             system: heartbeat.system,
             // An agent's last heartbeat before its successor takes over does not report the disk.
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
+            network_error: heartbeat.network_error.map(String::from),
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
             archived_logs: heartbeat.archived_logs,

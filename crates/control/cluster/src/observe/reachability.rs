@@ -38,8 +38,10 @@ impl Reachability {
         }
         for item in self.nodes.diff(&state.nodes) {
             let (node, is_member) = match item {
-                DiffItem::Update { old, new } if old.1.lost == new.1.lost => continue,
-                DiffItem::Add(node, record) | DiffItem::Update { new: (node, record), .. } => (node, !record.lost),
+                DiffItem::Update { old, new } if is_in_ring(old.1) == is_in_ring(new.1) => continue,
+                DiffItem::Add(node, record) | DiffItem::Update { new: (node, record), .. } => {
+                    (node, is_in_ring(record))
+                }
                 DiffItem::Remove(node, _) => (node, false),
             };
             match is_member {
@@ -59,6 +61,11 @@ impl Reachability {
             .map(|(_, other)| other)
             .filter(move |other| *other != node)
     }
+}
+
+/// A node behind NAT responds to no probe, so only its lease shows that it has failed.
+const fn is_in_ring(node: &NodeRecord) -> bool {
+    !node.lost && !node.link.behind_nat
 }
 
 impl Observations {

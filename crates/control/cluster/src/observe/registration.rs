@@ -15,6 +15,7 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
             && record.started == heartbeat.started
             && record.address == *heartbeat.address
             && record.api == api
+            && record.link == heartbeat.link
             && record.capacity == heartbeat.capacity
             && record.drivers.iter().map(String::as_str).eq(heartbeat.drivers.iter().map(Driver::as_str))
     });
@@ -22,6 +23,7 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
         at: now,
         node: node.clone(),
         address: heartbeat.address.to_string(),
+        link: heartbeat.link.clone(),
         api,
         capacity: heartbeat.capacity,
         drivers: heartbeat.drivers.iter().map(ToString::to_string).collect(),

@@ -5,6 +5,7 @@ use icefield_spec::{Amount, Bytes, Name, ReplicaIndex, Revision, RiskPolicy, Ser
 
 use super::desired_replicas::DesiredReplicas;
 use super::objective::machines;
+use super::shared_volumes::pin_remaining;
 use crate::State;
 use crate::state::ServiceRecord;
 
@@ -66,6 +67,12 @@ impl Demands {
                     had_reservation: state.reservations.claimed.contains(name),
                     ..self.demand(revision, &planned.unit, service, indexes, pins)
                 });
+            }
+        }
+        for demand in &mut demands {
+            let unit = record.units.get(&demand.revision);
+            if let Some(node) = unit.and_then(|planned| state.volumes.shared_pin(name, &planned.unit)) {
+                pin_remaining(demand, node);
             }
         }
         let traffic = state.measured_traffic(name);

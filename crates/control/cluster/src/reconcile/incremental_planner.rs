@@ -12,6 +12,7 @@ use super::displaced::fitting;
 use super::host::{UnjoinedNodes, host, schedulability};
 use super::job_demands::JobInputs;
 use super::objective::objective;
+use super::shared_volumes::{place_groups, shared_pins};
 use crate::State;
 use crate::observe::ForeignPorts;
 use crate::state::{NodeRecord, ServiceRecord};
@@ -33,6 +34,8 @@ pub(super) struct IncrementalPlanner {
     services: BTreeMap<ServiceName, ServiceInputs>,
     jobs: BTreeMap<ServiceName, JobInputs>,
     wanted: DesiredReplicas,
+    /// The services and jobs whose demands [`place_groups`] has changed.
+    provisional: BTreeSet<ServiceName>,
 }
 
 /// The facts of a node that placement depends on. [`ChangedNodes`] must know the source of each.
@@ -53,6 +56,7 @@ struct NodeInputs {
 struct ServiceInputs {
     record: ServiceRecord,
     pins: BTreeMap<ReplicaIndex, Name>,
+    shared_pins: Vec<Option<Name>>,
     traffic: BTreeMap<ServiceName, Bytes>,
     had_reservation: bool,
 }
@@ -247,6 +251,7 @@ impl IncrementalPlanner {
         };
         let moved = self.sync_placement(state);
         self.sync_services(state, if spec_changed { before.as_deref() } else { None }, &spec, hosts_changed, &moved);
+        self.provisional = place_groups(&mut self.engine, state, self.demands, &self.wanted);
         self.version = Some(state.version);
     }
 
@@ -335,7 +340,7 @@ impl IncrementalPlanner {
         for (name, job) in &spec.jobs {
             let Some(inputs) = JobInputs::of(state, name) else { continue };
             let redeclared = before.is_some_and(|before| before.jobs.get(name) != Some(job));
-            if all || redeclared || self.jobs.get(name) != Some(&inputs) {
+            if all || redeclared || self.provisional.contains(name) || self.jobs.get(name) != Some(&inputs) {
                 self.engine.set_service(name.clone(), inputs.demands(self.demands, state, name, job));
                 self.jobs.insert(name.clone(), inputs);
             }
@@ -367,7 +372,10 @@ impl IncrementalPlanner {
             let previous = self.services.get(name);
             let traffic = state.measured_traffic(name);
             let had_reservation = state.reservations.claimed.contains(name);
+            let shared_pins = shared_pins(state, name, record);
             let fresh = all
+                || self.provisional.contains(name)
+                || previous.is_some_and(|previous| previous.shared_pins != shared_pins)
                 || redeclared
                 || previous.is_some_and(|previous| previous.had_reservation != had_reservation)
                 || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
@@ -386,8 +394,10 @@ impl IncrementalPlanner {
             if fresh || rolling || previous.is_none_or(|previous| previous.pins != pins) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
-                self.services
-                    .insert(name.clone(), ServiceInputs { record: record.clone(), pins, traffic, had_reservation });
+                self.services.insert(
+                    name.clone(),
+                    ServiceInputs { record: record.clone(), pins, shared_pins, traffic, had_reservation },
+                );
             }
         }
     }

@@ -21,7 +21,7 @@ impl JobInputs {
         };
         let replica = ReplicaId::new(name.clone(), open.index);
         let placed = state.placed.get(&replica).map(|assignment| &assignment.node);
-        let node = placed.or_else(|| state.pinned_to(&replica)).cloned();
+        let node = placed.or_else(|| state.pin_of_revision(&replica, revision)).cloned();
         Some(Self { revision, attempt: Some((open.index, node)) })
     }
 

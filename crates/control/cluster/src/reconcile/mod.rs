@@ -43,6 +43,7 @@ mod reservations;
 mod risks;
 mod rollouts;
 mod safe_moves;
+mod shared_volumes;
 mod sizes;
 mod spread;
 mod stranded;

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_api::{CopyState, StoredVolume};
+use icefield_api::{CopyState, StoredVolume, VolumeOwner};
 use icefield_placement::{Exclusion, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
@@ -33,14 +33,16 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
         return None;
     }
     // Something else may have taken the capacity meanwhile.
-    if violated_constraints(state, replica, to).is_some() {
+    if violated_constraints(state, &running.owner, to).is_some() {
         return abort(MoveAbort::NoCapacity);
     }
     Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
 }
 
-/// Returns the constraints that would exclude `replica` from node `to` if its volumes were there; `None` if it fits.
-pub(crate) fn violated_constraints(state: &State, replica: &ReplicaId, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
-    let mut unplaced = solve(&state.with_volumes_on(replica, to), UnjoinedNodes::Absent).unplaced.into_iter();
-    unplaced.find(|unplaced| unplaced.replica == *replica).map(|unplaced| unplaced.reasons)
+/// Returns the constraints that would exclude a replica from node `to` if it moved there with `owner`; `None` if all fit.
+pub(crate) fn violated_constraints(state: &State, owner: &VolumeOwner, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
+    let moving = state.moving_with(owner);
+    let moves = |replica: &ReplicaId| state.volume_owners(replica).iter().any(|owner| moving.contains(owner));
+    let mut unplaced = solve(&state.with_volumes_on(owner, to), UnjoinedNodes::Absent).unplaced.into_iter();
+    unplaced.find(|unplaced| moves(&unplaced.replica)).map(|unplaced| unplaced.reasons)
 }

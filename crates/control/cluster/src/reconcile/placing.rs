@@ -5,6 +5,7 @@ use super::desired_replicas::{DesiredReplicas, nodes_of};
 use super::host::{UnjoinedNodes, host};
 use super::job_demands::JobInputs;
 use super::objective::objective;
+use super::shared_volumes::place_groups;
 use crate::State;
 
 /// Returns the changes that the placement needs.
@@ -39,6 +40,7 @@ pub(crate) fn engine(state: &State, joining: UnjoinedNodes) -> Engine {
             engine.set_service(name.clone(), opened.demands(demands, state, name, job));
         }
     }
+    place_groups(&mut engine, state, demands, &wanted);
     engine
 }
 

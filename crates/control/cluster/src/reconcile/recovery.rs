@@ -69,7 +69,7 @@ fn needs_decision_to_start(state: &State, replica: &ReplicaId) -> bool {
     let Some(unit) = state.placed_unit(replica).filter(|unit| !unit.volumes.is_empty() && !unit.once) else {
         return false;
     };
-    let mut volumes = state.volumes.attached(&state.volume_owner(replica));
+    let mut volumes = state.volume_owners(replica).into_iter().flat_map(|owner| state.volumes.attached(&owner));
     !unit.is_pinned() || volumes.any(|record| record.preparation.is_none())
 }
 

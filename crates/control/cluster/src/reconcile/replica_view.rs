@@ -1,4 +1,4 @@
-use icefield_api::ReplicaReport;
+use icefield_api::{ReplicaReport, ReplicaState};
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_spec::{Millis, Timestamp};
 
@@ -21,7 +21,7 @@ pub(super) enum ReplicaHealth {
     Down,
     /// The replica is healthy, but has not reached the minimum healthy time.
     Healthy,
-    /// The replica has been healthy for the minimum healthy time.
+    /// The replica has been healthy for the minimum healthy time, or has completed.
     Ready,
 }
 
@@ -91,6 +91,7 @@ fn evaluate<'a>(
         by_now && seen.age_when_received(node, report) >= healthy_for.min(MIN_OBSERVED_HEALTHY)
     };
     let health = match report {
+        Some(report) if report.state == ReplicaState::Completed => ReplicaHealth::Ready,
         Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Ready,
         Some(report) if is_healthy(report) => ReplicaHealth::Healthy,
         // The replica may have become healthy since the last heartbeat.
@@ -102,8 +103,6 @@ fn evaluate<'a>(
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::ReplicaState;
-
     use super::*;
     use crate::observe::sample::{heartbeat, report};
     use crate::state::sample::{Sample, name, replica, spec, time};

@@ -10,6 +10,7 @@ mod commands;
 mod event;
 mod git;
 mod jobs;
+mod network;
 mod nodes;
 pub(crate) mod placement;
 mod rejection;
@@ -39,6 +40,7 @@ pub use event::{
 };
 pub use jobs::record::JobRecord;
 pub use jobs::step::JobStep;
+pub use network::NetworkState;
 pub use nodes::clocks::ClockGrade;
 pub use nodes::conditions::{NodeConditionStep, NodeConditions};
 pub use nodes::evacuation::Evacuation;
@@ -70,6 +72,7 @@ pub use trust::{
     Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
     VALIDITY,
 };
+pub(crate) use volumes::VolumeGroup;
 pub use volumes::{
     MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,
     VolumeTable, VolumeUpdate,
@@ -109,6 +112,9 @@ pub struct State {
     pub unreachable: BTreeMap<Name, Evacuation>,
     /// The placement of all replicas.
     pub placed: Placed,
+    /// The allocations of the cluster network.
+    #[serde(default)]
+    pub network: NetworkState,
     /// The local volumes of all nodes.
     #[serde(default, skip_serializing_if = "VolumeTable::is_empty")]
     pub volumes: VolumeTable,

@@ -107,6 +107,7 @@ impl Sample {
             at: time(0),
             node: name(node),
             address: address.into(),
+            link: Default::default(),
             api,
             capacity,
             drivers,

@@ -10,10 +10,10 @@ use icefield_api::{
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
 
-use crate::State;
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
+use crate::{State, network};
 
 /// The maximum number of differences from a backup that are listed.
 const MAX_DIFFERENCES: usize = 10;
@@ -25,6 +25,7 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
     all.extend(status.services.iter().filter_map(|service| unhealthy(seen, service)));
+    all.extend(network::conditions(state, seen));
     all.extend(oversized_volumes(state, seen));
     all.extend(seen.findings().cloned());
     sorted(all)
@@ -210,7 +211,7 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
     }
     // Not all nodes have sent a new leader a heartbeat yet.
     let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
-    let failing = service.replicas.iter().filter(is_known).find(|replica| replica.state != ReplicaState::Healthy)?;
+    let failing = service.replicas.iter().filter(is_known).find(|replica| !replica.state.is_successful())?;
     let cause = describe(failing);
     Some(match healthy {
         0 => new(ConditionKind::ServiceDown, Page, format!("{name} has no healthy replica ({cause})")),

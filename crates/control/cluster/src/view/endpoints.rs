@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use icefield_api::Endpoints;
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::Endpoint;
-use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Unit};
 
 use super::weights::set_endpoint_weights;
 use crate::State;
@@ -30,12 +30,8 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
         })
     };
     let endpoint = |(index, assignment): (ReplicaIndex, &Assignment)| {
-        let record = state.nodes.get(&assignment.node)?;
-        let node = assignment.node.clone();
-        let address = record.address.clone();
-        let unit = state.services.get(service).and_then(|record| record.units.get(&assignment.revision));
-        let protocols = unit.map(|planned| planned.unit.port_protocols()).unwrap_or_default();
-        Some(Endpoint { index, node, address, ports: assignment.ports.clone(), protocols, zone: None, weight: None })
+        let unit = record.and_then(|record| record.units.get(&assignment.revision)).map(|planned| &*planned.unit);
+        endpoint(state, &ReplicaId::new(service.clone(), index), unit, &assignment.node, &assignment.ports)
     };
     let mut all: Vec<Endpoint> = listed(serves).filter_map(endpoint).collect();
     if all.is_empty() {
@@ -56,6 +52,46 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
     all
 }
 
+/// Returns the host and the number of a replica's port, ready or not. A public port is given on the node, where outsiders reach it.
+pub fn port_address(state: &State, replica: &ReplicaId, port: &Name) -> Option<(String, u16)> {
+    let assignment = state.placed.get(replica)?;
+    let private = state.placed_unit(replica).filter(|unit| !unit.is_public(port));
+    let endpoint = endpoint(state, replica, private, &assignment.node, &assignment.ports)?;
+    Some((endpoint.address, *endpoint.ports.get(port)?))
+}
+
+/// Returns the address at which plain programs and proxies reach a replica that has `host_ports` on `node`.
+fn endpoint(
+    state: &State,
+    replica: &ReplicaId,
+    unit: Option<&Unit>,
+    node: &Name,
+    host_ports: &BTreeMap<Name, u16>,
+) -> Option<Endpoint> {
+    let record = state.nodes.get(node)?;
+    let mut endpoint = Endpoint {
+        index: replica.index,
+        node: node.clone(),
+        address: record.address.clone(),
+        ports: host_ports.clone(),
+        protocols: unit.map(Unit::port_protocols).unwrap_or_default(),
+        zone: None,
+        weight: None,
+    };
+    // The mesh connects to the proxy on the replica's node.
+    let is_routed =
+        !record.link.user_mode && state.spec.as_ref().is_none_or(|spec| spec.mesh_member(&replica.service).is_none());
+    if is_routed && let Some((ip, unit)) = state.network.replica_address(record, replica).zip(unit) {
+        endpoint.address = ip.to_string();
+        endpoint.ports = unit.listen_ports(host_ports);
+    } else if record.link.behind_nat
+        && let Some(subnet) = state.network.subnet(record)
+    {
+        endpoint.address = subnet.addr().to_string();
+    }
+    Some(endpoint)
+}
+
 /// Returns the endpoints of a stateful service while the cluster recovers from a restore; `None` if no node has reported one of its
 /// replicas. They run where and how the nodes say, which the placement may not know.
 fn kept_after_restore(state: &State, seen: &Observations, service: &ServiceName) -> Option<Vec<Endpoint>> {
@@ -70,17 +106,8 @@ fn kept_after_restore(state: &State, seen: &Observations, service: &ServiceName)
     replicas.peek()?;
     let healthy = replicas.filter(|(node, id, _)| seen.report(node.as_str(), id).is_some_and(is_healthy));
     let mut endpoints: Vec<Endpoint> = healthy
-        .filter_map(|(node, id, kept)| {
-            Some(Endpoint {
-                index: id.index,
-                node: node.clone(),
-                address: state.nodes.get(node).filter(|record| !record.lost)?.address.clone(),
-                ports: kept.ports.clone(),
-                protocols: unit.port_protocols(),
-                zone: None,
-                weight: None,
-            })
-        })
+        .filter(|(node, ..)| state.nodes.get(*node).is_some_and(|record| !record.lost))
+        .filter_map(|(node, id, kept)| endpoint(state, id, Some(unit), node, &kept.ports))
         .collect();
     endpoints.sort_by_key(|endpoint| endpoint.index);
     // Two nodes with one replica have different data, and clients must not write to both.

@@ -30,7 +30,7 @@ pub use base::{base_history, base_status, base_step, node_history};
 pub use closure_distribution::ClosureDistribution;
 pub use conditions::{expiry, machine_condition, quorum_lost};
 pub use drain::drain_report;
-pub use endpoints::{all_endpoints, changed_endpoints, endpoints, has_reported};
+pub use endpoints::{all_endpoints, changed_endpoints, endpoints, has_reported, port_address};
 pub use explain::explain;
 pub use job_status::{job_history, job_statuses};
 pub use node_status::{node_status, unseen_node};

@@ -1,4 +1,4 @@
-use icefield_api::{ReplicaState, RolloutHistory, RolloutState, RolloutStatus, SCHEMA};
+use icefield_api::{RolloutHistory, RolloutState, RolloutStatus, SCHEMA};
 use icefield_placement::ReplicaId;
 use icefield_spec::{ReplicaIndex, ServiceName};
 
@@ -64,8 +64,7 @@ fn restarted(state: &State, seen: &Observations, name: &ServiceName, record: &Se
         let replica = ReplicaId::new(name.clone(), **index);
         let assignment = state.placed.get(&replica);
         let report = assignment.and_then(|assignment| seen.report(assignment.node.as_str(), &replica));
-        report
-            .is_some_and(|report| report.state == ReplicaState::Healthy && report.restart == state.restart_of(&replica))
+        report.is_some_and(|report| report.state.is_successful() && report.restart == state.restart_of(&replica))
     };
     u32::try_from(record.rollout.advanced.iter().filter(is_done).count()).unwrap_or(u32::MAX)
 }

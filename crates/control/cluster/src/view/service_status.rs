@@ -55,7 +55,7 @@ pub(super) fn service_status(
         scale: state.scales.get(name).cloned(),
         running: counted(&|row| row.state.is_running()),
         healthy: counted(&healthy),
-        updated: counted(&|row| is_own(row) && healthy(row) && row.revision == Some(revision)),
+        updated: counted(&|row| is_own(row) && row.state.is_successful() && row.revision == Some(revision)),
         unknown: 0,
         rollout: record.map(|record| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
@@ -78,12 +78,14 @@ pub fn replicas_on(state: &State, seen: &Observations, node: &Name) -> Vec<(Serv
 
 fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> ReplicaStatus {
     let node = &assignment.node;
+    let ip = state.nodes.get(node).and_then(|record| state.network.replica_address(record, replica));
     let pending = |message: String| ReplicaStatus {
         index: replica.index,
         node: Some(node.clone()),
         state: ReplicaState::Pending,
         pid: None,
-        ports: assignment.ports.clone(),
+        ip,
+        ports: node_ports(state, replica, assignment),
         revision: Some(assignment.revision),
         restarts: 0,
         message: Some(message),
@@ -99,10 +101,11 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         Some(report) if report.restart != state.restart_of(replica) => ReplicaStatus {
             state: ReplicaState::Stopping,
             message: Some("restart pending".into()),
-            ..reported_row(node, report, assignment.ports.clone())
+            ..reported_row(node, report, node_ports(state, replica, assignment))
         },
-        Some(report) => reported_row(node, report, assignment.ports.clone()),
+        Some(report) => reported_row(node, report, node_ports(state, replica, assignment)),
     };
+    row.ip = ip;
     if !row.state.is_running()
         && let Some(reason) = waits_for_data(state, replica)
     {
@@ -121,10 +124,26 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
     row
 }
 
+/// Returns the ports at which the node's address leads to a replica, without those that are only reserved.
+fn node_ports(state: &State, replica: &ReplicaId, assignment: &Assignment) -> BTreeMap<Name, u16> {
+    let mut ports = assignment.ports.clone();
+    let is_routed = state
+        .nodes
+        .get(&assignment.node)
+        .is_some_and(|node| !node.link.user_mode && node.replica_addresses.contains_key(replica));
+    if is_routed && let Some(unit) = state.placed_unit(replica) {
+        ports.retain(|name, _| unit.is_public(name));
+    }
+    ports
+}
+
 /// Returns the reason why a replica cannot start on its volumes, if the state knows one.
 fn waits_for_data(state: &State, replica: &ReplicaId) -> Option<String> {
-    if let Some(problem) = state.volume_problem(&state.volume_owner(replica)) {
+    if let Some(problem) = state.volume_owners(replica).iter().find_map(|owner| state.volume_problem(owner)) {
         return Some(problem.to_string());
+    }
+    if let Some(problem) = state.sharing_problem(replica) {
+        return Some(problem);
     }
     let is_stateful = state.placed_unit(replica).is_some_and(|unit| !unit.volumes.is_empty());
     (is_stateful && state.recovery.is_some()).then(|| "waiting until the cluster has recovered from its restore".into())
@@ -136,6 +155,7 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
         node: Some(node.clone()),
         state: if report.crash_loop { ReplicaState::CrashLoop } else { report.state },
         pid: report.pid,
+        ip: None,
         ports,
         revision: Some(report.revision),
         restarts: report.restarts,
@@ -168,12 +188,15 @@ fn unplaced_row(
 ) -> ReplicaStatus {
     let held =
         state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
-    let message = waits_for_data(state, replica).or_else(|| unschedulable_reason(seen, replica)).or(held);
+    let reasons = unschedulable_reason(seen, replica).into_iter().chain(state.waits_for_group(replica));
+    let unschedulable = reasons.reduce(|rules, group| format!("{rules}; {group}"));
+    let message = waits_for_data(state, replica).or(unschedulable).or(held);
     ReplicaStatus {
         index: replica.index,
         node: None,
         state: ReplicaState::Pending,
         pid: None,
+        ip: None,
         ports: BTreeMap::new(),
         revision: record.map(|record| record.desired_revision(replica.index, None)),
         restarts: 0,

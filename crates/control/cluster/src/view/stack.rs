@@ -32,6 +32,14 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     if before.policy != after.policy {
         changes.push(update("policy", &after.cluster, &before.policy, &after.policy));
     }
+    if before.network != after.network {
+        changes.push(update(
+            "network",
+            &after.cluster,
+            &before.network.unwrap_or_default(),
+            &after.network.unwrap_or_default(),
+        ));
+    }
     if before.telemetry() != after.telemetry() {
         changes.push(update("telemetry", &after.cluster, &before.telemetry(), &after.telemetry()));
     }

@@ -47,5 +47,5 @@ fn declares(state: &State, owner: &VolumeOwner, key: &Name) -> bool {
     let Some(spec) = state.spec.as_deref() else { return false };
     let service = spec.services.get(&owner.service).map(|service| &service.unit);
     let unit = service.or_else(|| spec.jobs.get(&owner.service).map(|job| &job.unit));
-    unit.into_iter().flat_map(Unit::local_volumes).any(|declared| declared == key)
+    !owner.shared && unit.into_iter().flat_map(Unit::own_volumes).any(|declared| declared == key)
 }

@@ -159,8 +159,8 @@ impl Agent {
         for (replica, PlannedReplica { restart, volumes, .. }) in &plan.replicas {
             let unit = &plan.unit(replica).expect("a plan holds the unit of each of its replicas").unit;
             for (key, planned) in volumes {
-                let owner = VolumeOwner::of(replica, unit.once);
-                if let Some(metadata) = VolumeMetadata::update(planned, &owner, key, self.disk.get(&planned.id)) {
+                let (owner, key) = VolumeOwner::of(replica, unit.once).resolve(unit, key);
+                if let Some(metadata) = VolumeMetadata::update(planned, &owner, &key, self.disk.get(&planned.id)) {
                     self.disk.insert(planned.id, StoredVolume { metadata: Some(metadata), mounted: false });
                 }
             }

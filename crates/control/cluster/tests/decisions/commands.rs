@@ -87,6 +87,7 @@ fn command() -> impl Strategy<Value = Command> {
         at: at(3),
         node,
         address: format!("10.0.0.{address}"),
+        link: Default::default(),
         api: "http://10.0.0.1:1".into(),
         capacity: Capacity { cpu: Cpu::from_millis(1), memory: Bytes::new(1), ports: None },
         drivers: vec!["exec".into()],

@@ -23,6 +23,7 @@ mod reservations;
 mod restarts;
 mod risks;
 mod rollouts;
+mod shared_volumes;
 mod singletons;
 mod sizes;
 mod spread;

@@ -43,24 +43,24 @@ fn a_rollout_and_a_drain_leave_it_where_it_is() {
 }
 
 /// Returns the volumes that the running processes of `replica` were planned with.
-fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
+pub(crate) fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
     let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
     let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
     let plans = nodes.filter_map(|(node, _)| world.state.offered_config(node));
     plans.flat_map(|offered| offered.config.replicas[&replica].volume_ids().into_values()).collect()
 }
 
-fn step(world: &mut World, step: VolumeStep) -> Applied {
+pub(crate) fn step(world: &mut World, step: VolumeStep) -> Applied {
     world.propose(Command::Volume { at: world.time(), step })
 }
 
 #[track_caller]
-fn assert_refused(applied: Applied, reason: &str) {
+pub(crate) fn assert_refused(applied: Applied, reason: &str) {
     assert!(matches!(&applied, Applied::Rejected(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
 }
 
 #[track_caller]
-fn assert_condition(world: &World, text: &str) {
+pub(crate) fn assert_condition(world: &World, text: &str) {
     let conditions = world.status().conditions;
     assert!(conditions.iter().any(|condition| condition.to_string().contains(text)), "{conditions:#?}");
 }
@@ -145,7 +145,7 @@ fn a_missing_directory_is_reported_and_never_created_again() {
     world.until(20_000, World::is_settled);
 }
 
-fn restore(world: &mut World, backup: icefield_cluster::State) {
+pub(crate) fn restore(world: &mut World, backup: icefield_cluster::State) {
     world.state = backup;
     world.state.reset_after_restore("s1", world.time());
     world.change_leader();
@@ -196,7 +196,7 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
 fn on_network(nodes: u32) -> Spec {
     let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
     let mut db = service("v1", 1);
-    db.unit.volumes.insert(name("data"), Volume { size: None, source });
+    db.unit.volumes.insert(name("data"), Volume { source, ..Volume::default() });
     spec(nodes, &[("web", db)])
 }
 

@@ -39,10 +39,10 @@ impl AgentClient {
     /// # Errors
     /// The agent has not been seen yet, or has not registered a URL at which it can be asked.
     pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, ApiError> {
-        let Some(record) = state.nodes.get(node) else {
+        if !state.nodes.contains_key(node) {
             return Err(ApiError::not_found(format!("node {node} not found, or its agent has not registered yet")));
-        };
-        let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
+        }
+        let url = state.agent_url(node).filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message =
                 format!("the agent on node {node} has no URL that this server can reach; see `icefield node list`");

@@ -14,8 +14,8 @@ use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
     autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
-    metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers, services, sessions,
-    specs, stacks, trust, usage, volume_moves, volumes,
+    metrics, network, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers, services,
+    sessions, specs, stacks, trust, usage, volume_moves, volumes,
 };
 use super::peer::rpc;
 
@@ -141,6 +141,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(SetSso, login::configure),
         route(Relay, heartbeats::relay),
         route(WatchEndpoints, endpoints::watch),
+        route(WatchNetwork, network::watch),
+        route(DetectNat, network::detect_nat),
         route(ReportUnreachable, reachability::report),
         route(StreamHeartbeats, heartbeats::stream),
     ]

@@ -39,7 +39,11 @@ pub(super) async fn watch_nodes(app: &App) {
         let state = app.group.state().await;
         let address = |node: &Name| {
             let record = state.nodes.get(node).filter(|record| !record.lost)?;
-            Some(record.api.split_once("://")?.1.to_owned())
+            // The tunnel to the relay begins with the node's first config.
+            if record.link.behind_nat && record.hash.is_none() {
+                return None;
+            }
+            Some(state.agent_url(node)?.to_string().split_once("://")?.1.to_owned())
         };
         let after = last.take().map_or(Bound::Unbounded, Bound::Excluded);
         let turn: Vec<&Name> =
@@ -65,7 +69,7 @@ pub(super) async fn watch_nodes(app: &App) {
 fn unreachable_node(node: &Name, address: &str) -> Condition {
     let message = format!("node {node} sends heartbeats, but the leader cannot connect to it at {address}");
     Condition::new(ConditionKind::NodeUnreachable, Page, format!("node/{node}"), message)
-        .hint("requests to its replicas may fail, too; check its firewall, NAT, and its agent's --address")
+        .hint("requests to its replicas may fail, too; check its firewall and its agent's --address, or behind NAT the firewall of the relay node")
 }
 
 /// Checks the cluster key and the gateways' certificates during one term.

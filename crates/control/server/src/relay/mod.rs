@@ -8,6 +8,7 @@
 mod delegated;
 mod endpoints;
 mod leader;
+mod network;
 mod queue;
 mod waiters;
 
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::delegated::DelegatedNodes;
 pub(crate) use self::endpoints::EndpointFeed;
 pub(crate) use self::leader::{handle_batch, leader_reply};
+use self::network::NetworkFeed;
 use self::queue::{MessageQueue, Pending};
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
@@ -43,6 +45,7 @@ pub(crate) struct Relay {
     /// The long polls for node configs, by node.
     pub(crate) config_waiters: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
+    pub(crate) network: NetworkFeed,
 }
 
 /// The batch interval while this server has delegated nodes.
@@ -60,6 +63,7 @@ impl Relay {
         tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
         tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
         tasks.spawn_on(endpoints::maintain(Arc::clone(app)), &runtimes.bulk);
+        tasks.spawn_on(network::maintain(Arc::clone(app)), &runtimes.bulk);
     }
 
     /// Returns the leader's response to a message of `bytes` bytes.

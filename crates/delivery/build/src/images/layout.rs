@@ -1,4 +1,4 @@
-//! Images in files: the OCI image layout, and the older archives of `docker save`.
+//! Images in files: the OCI image layout, the older archives of `docker save`, and Podman's `dir:` transport.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,11 +12,12 @@ use icefield_command::CommandError;
 use icefield_spec::{ImageFiles, StoredImage};
 use serde::Deserialize;
 
+use super::healthcheck;
 use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, matches_system, store_image};
 use super::store::ImageStore;
 
 /// The maximum decompressed size of an archive, in bytes.
-const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
+const MAX_ARCHIVE_SIZE: u64 = 32 << 30;
 
 /// An image in the `manifest.json` of `docker save`.
 #[derive(Deserialize)]
@@ -49,8 +50,18 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
 }
 
 /// Imports the image from an OCI layout directory, which must not contain symlinks.
-pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
-    let image = store_image(store, &mut LayoutDirectory(directory), &read_document(&directory.join("index.json"))?)?;
+fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let image = store_image(
+        store,
+        &mut BlobDirectory(&directory.join("blobs/sha256")),
+        &read_document(&directory.join("index.json"))?,
+    )?;
+    Ok(with_content_digest(image))
+}
+
+/// Imports the image from a directory that `podman push` has written with the `dir:` transport.
+pub(super) fn read_pushed(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+    let image = store_image(store, &mut BlobDirectory(directory), &read_document(&directory.join("manifest.json"))?)?;
     Ok(with_content_digest(image))
 }
 
@@ -79,7 +90,8 @@ fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredIma
             systems.insert(system.clone(), ImageFiles { config: pack(&image.config)?, layers });
         }
     }
-    store.assemble(String::new(), systems).map(with_content_digest)
+    let health = healthcheck::parse(&read_document(&file(&image.config)?)?)?;
+    store.assemble(String::new(), systems, health).map(with_content_digest)
 }
 
 /// Reads a manifest or a configuration.
@@ -94,15 +106,16 @@ fn open(file: &Path) -> io::Result<File> {
     File::open(file).map_err(|error| io::Error::other(format!("cannot read the entry {name}: {error}")))
 }
 
-struct LayoutDirectory<'a>(&'a Path);
+/// A directory of blobs, each named by the digits of its digest.
+struct BlobDirectory<'a>(&'a Path);
 
-impl Blobs for LayoutDirectory<'_> {
+impl Blobs for BlobDirectory<'_> {
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>> {
-        read_document(&self.0.join("blobs").join(digest.replace(':', "/")))
+        read_document(&self.0.join(digest.trim_start_matches("sha256:")))
     }
 
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()> {
-        let from = open(&self.0.join("blobs").join(blob.digest.replace(':', "/")))?;
+        let from = open(&self.0.join(blob.digest.trim_start_matches("sha256:")))?;
         io::copy(&mut from.take(blob.size), &mut File::create_new(to)?).map(drop)
     }
 }

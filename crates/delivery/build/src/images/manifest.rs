@@ -5,9 +5,11 @@ use std::io;
 use std::path::Path;
 
 use icefield_cache::{Hash, MAX_PACKAGE_SIZE};
-use icefield_spec::{ImageFiles, ImageReference, StoredImage};
+use icefield_spec::{Health, ImageFiles, ImageReference, StoredImage};
 use serde::Deserialize;
 
+use super::healthcheck;
+use super::layout::read_document;
 use super::store::ImageStore;
 
 /// The maximum size of a manifest or image config, in bytes.
@@ -71,12 +73,14 @@ pub(super) fn digest_of(hash: Hash) -> String {
 /// Stores the image whose index or manifest is `top`, for every cluster platform that it supports.
 pub(super) fn store_image(store: &ImageStore<'_>, blobs: &mut dyn Blobs, top: &[u8]) -> io::Result<StoredImage> {
     let mut systems = BTreeMap::new();
+    let mut health = None;
     for system in store.systems {
-        if let Some(files) = store_for(store, blobs, top, system, 0)? {
+        if let Some((files, check)) = store_for(store, blobs, top, system, 0)? {
             systems.insert(system.clone(), files);
+            health = health.or(check);
         }
     }
-    store.assemble(digest_of(Hash::of(top)), systems)
+    store.assemble(digest_of(Hash::of(top)), systems, health)
 }
 
 fn store_for(
@@ -85,7 +89,7 @@ fn store_for(
     document: &[u8],
     system: &str,
     depth: u32,
-) -> io::Result<Option<ImageFiles>> {
+) -> io::Result<Option<(ImageFiles, Option<Health>)>> {
     let document = serde_json::from_slice(document);
     match document.map_err(|_| io::Error::other("unsupported manifest format: expected OCI or Docker schema 2"))? {
         Document::Index { .. } if depth >= MAX_INDEX_DEPTH => {
@@ -112,16 +116,17 @@ fn store_for(
             if !matches_system(&text, system)? {
                 return Ok(None);
             }
+            let health = healthcheck::parse(&read_document(&text)?)?;
             let config = store.blob(Some(&config.digest), |to| std::fs::rename(&text, to))?;
             let layers = layers.iter().map(|layer| store.blob(Some(&layer.digest), |to| blobs.copy(layer, to)));
-            Ok(Some(ImageFiles { config, layers: layers.collect::<io::Result<_>>()? }))
+            Ok(Some((ImageFiles { config, layers: layers.collect::<io::Result<_>>()? }, health)))
         }
     }
 }
 
 /// True if the image config file targets `system`.
 pub(super) fn matches_system(config: &Path, system: &str) -> io::Result<bool> {
-    let text = super::layout::read_document(config)?;
+    let text = read_document(config)?;
     let platform = serde_json::from_slice::<ImagePlatform>(&text);
     Ok(platform.map_err(|_| io::Error::other("not a container image"))?.matches_system(system))
 }

@@ -3,12 +3,14 @@
 //! Each layer becomes a package, so it is sent once, whichever images have it, and nodes get it from each other. Nodes never talk to
 //! a registry, and need no login for one.
 
+mod healthcheck;
 mod layout;
 mod login;
 mod manifest;
 mod podman;
 mod registry;
 mod store;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,10 +19,11 @@ use std::time::Duration;
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
-use icefield_spec::{Container, Image, ImageReference, Name, Run, Spec, StoredImage};
+use icefield_spec::{Container, Image, ImageReference, Millis, Name, ServiceName, Spec, StoredImage, Unit};
 
 use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
+pub use self::volumes::remove_image_volumes;
 use crate::{BuildFailure, BuildListener};
 
 /// The options for pulling and building images.
@@ -42,28 +45,67 @@ pub(crate) struct ImageSources<'a> {
 pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<PathBuf>, BuildFailure> {
     let machines = spec.nodes.values().map(|node| &node.machine).chain(spec.pools.values().map(|pool| &pool.machine));
     let systems: BTreeSet<String> = machines.map(|machine| machine.system.clone()).collect();
-    let services = spec.services.iter_mut().map(|(name, service)| (name, &service.namespace, &mut service.unit));
-    let jobs = spec.jobs.iter_mut().map(|(name, job)| (name, &job.namespace, &mut job.unit));
-    let mut watched = Vec::new();
-    // Services often share an image, and must get the same one even if its tag moves meanwhile.
-    let mut known: Vec<(Image, StoredImage)> = Vec::new();
-    for (name, namespace, unit) in services.chain(jobs) {
-        let Run::Container(container) = &mut unit.run else { continue };
-        if !container.lacks_image() {
-            continue;
+    let mut images = PinnedImages { sources, systems, known: Vec::new(), watched: Vec::new() };
+    for (name, service) in &mut spec.services {
+        let has_default_deadline = service.update.deadline == service.update.deadline_for(&service.unit);
+        let lacked_image = service.unit.run.containers().any(Container::lacks_image);
+        images.pin(name, service.namespace.as_ref(), &mut service.unit)?;
+        if lacked_image {
+            volumes::declare(name, service)?;
         }
-        let stored = match known.iter().find(|(image, _)| *image == container.image) {
-            Some((_, stored)) => Ok(stored.clone()),
-            None => get(container, namespace.as_ref(), &systems, sources, &mut watched),
-        };
-        let stored = stored.map_err(|error| BuildFailure {
-            error: error.cause(format!("the image is used by {name}")),
-            watched: watched.clone(),
-        })?;
-        known.push((container.image.clone(), stored.clone()));
-        container.stored = Some(stored);
+        if has_default_deadline && lacked_image {
+            // Only now are the image's HEALTHCHECK and size known.
+            service.update.deadline = service.update.deadline_for(&service.unit) + transfer_time(&service.unit);
+        }
     }
-    Ok(watched)
+    for (name, job) in &mut spec.jobs {
+        images.pin(name, job.namespace.as_ref(), &mut job.unit)?;
+    }
+    Ok(images.watched)
+}
+
+/// Returns the extra time that a node gets to download and unpack large images: a minute for each full 256 MiB.
+fn transfer_time(unit: &Unit) -> Millis {
+    let Ok(packages) = crate::packages::open() else { return Millis::default() };
+    let stored = unit.run.containers().filter_map(|container| container.stored.as_ref()?.systems.values().next());
+    let layers = stored.flat_map(|files| &files.layers);
+    let sizes = layers.filter_map(|layer| Some(packages.open_nar(&layer.base_name().parse().ok()?).ok()??.1));
+    Millis::new(sizes.sum::<u64>() / (256 << 20) * 60_000)
+}
+
+/// The images of a spec that have been resolved so far.
+struct PinnedImages<'a> {
+    sources: &'a ImageSources<'a>,
+    systems: BTreeSet<String>,
+    /// Services often share an image, and must get the same one even if its tag moves meanwhile.
+    known: Vec<(Image, StoredImage)>,
+    watched: Vec<PathBuf>,
+}
+
+impl PinnedImages<'_> {
+    fn pin(&mut self, name: &ServiceName, namespace: Option<&Name>, unit: &mut Unit) -> Result<(), BuildFailure> {
+        for container in unit.run.containers().filter(|container| container.lacks_image()) {
+            if self.find(&container.image).is_some() {
+                continue;
+            }
+            let stored = get(container, namespace, &self.systems, self.sources, &mut self.watched);
+            let stored = stored.map_err(|error| BuildFailure {
+                error: error.cause(format!("the image is used by {name}")),
+                watched: self.watched.clone(),
+            })?;
+            self.known.push((container.image.clone(), stored));
+        }
+        unit.run.for_each_container_mut(|container| {
+            if container.lacks_image() {
+                container.stored = self.find(&container.image).cloned();
+            }
+        });
+        Ok(())
+    }
+
+    fn find(&self, image: &Image) -> Option<&StoredImage> {
+        self.known.iter().find(|(known, _)| known == image).map(|(_, stored)| stored)
+    }
 }
 
 fn get(

@@ -14,7 +14,7 @@ use icefield_command::CommandError;
 use icefield_spec::{Dockerfile, StoredImage};
 
 use super::ImageSources;
-use super::layout::read_layout;
+use super::layout::read_pushed;
 use super::manifest::architecture;
 use super::store::ImageStore;
 use crate::packages::within;
@@ -39,7 +39,8 @@ pub(super) fn build(
         let id = store.scratch()?;
         let id = id.path().join("id");
         let mut command = Command::new("podman");
-        command.args(["--log-level=error", "build", "--layers", "--iidfile"]).arg(&id);
+        // The OCI format has neither HEALTHCHECK nor SHELL.
+        command.args(["--log-level=error", "build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
         if architecture(system) != architecture(std::env::consts::ARCH) {
             command.arg(format!("--platform=linux/{}", architecture(system)));
         }
@@ -52,7 +53,8 @@ pub(super) fn build(
     sources.listener.note(&format!("building the image of {} …", dockerfile.context));
     let built = store.systems.iter().map(build_for).collect::<io::Result<Vec<_>>>().and_then(|images| {
         let digest = images.first().map(|image| image.digest.clone()).unwrap_or_default();
-        store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>())
+        let health = images.first().and_then(|image| image.health.clone());
+        store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>(), health)
     });
     built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
 }
@@ -82,8 +84,10 @@ fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::R
     let id = id.trim_start_matches("sha256:");
     store.image(&("podman", id), || {
         let directory = store.scratch()?;
-        run(Command::new("podman").args(["push", "--quiet", id, "oci:image"]).current_dir(directory.path()), sources)?;
-        read_layout(store, &directory.path().join("image"))
+        // Unlike `oci:`, this transport keeps the format of the image.
+        let push = ["push", "--quiet", "--compress", id, "dir:image"];
+        run(Command::new("podman").args(push).current_dir(directory.path()), sources)?;
+        read_pushed(store, &directory.path().join("image"))
     })
 }
 

@@ -7,7 +7,7 @@ use std::{fs, io};
 use icefield_cache::{Hash, Packages, StoreDir};
 use icefield_command::CommandError;
 use icefield_command::environment::user_state_dir;
-use icefield_spec::{ImageFiles, Revision, StorePath, StoredImage};
+use icefield_spec::{Health, ImageFiles, Revision, StorePath, StoredImage};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -105,7 +105,12 @@ impl<'a> ImageStore<'a> {
     }
 
     /// Assembles a multi-platform image. Fails if no node can run it.
-    pub(super) fn assemble(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
+    pub(super) fn assemble(
+        &self,
+        digest: String,
+        systems: BTreeMap<String, ImageFiles>,
+        health: Option<Health>,
+    ) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
             return Err(io::Error::other(format!(
@@ -113,7 +118,7 @@ impl<'a> ImageStore<'a> {
                 wanted.join(" and ")
             )));
         }
-        Ok(StoredImage { digest, systems })
+        Ok(StoredImage { digest, systems, health })
     }
 
     fn has(&self, path: &StorePath) -> bool {

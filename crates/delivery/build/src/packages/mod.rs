@@ -1,5 +1,6 @@
 //! Packages: the files of services and jobs, packed from directories and downloads, and uploaded to the cluster.
 
+pub(crate) mod binds;
 mod closures;
 mod directory;
 mod download;
@@ -13,6 +14,7 @@ use icefield_command::CommandError;
 use icefield_command::environment::user_state_dir;
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
+pub use self::binds::upload as upload_binds;
 pub use self::closures::{closures_of, local_manifest, publish};
 pub use self::directory::within;
 pub use self::send::{SendError, send, send_from};

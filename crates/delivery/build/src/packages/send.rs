@@ -13,7 +13,7 @@ use icefield_spec::{Spec, StorePath};
 
 use super::open;
 
-/// The timeout for replicating an uploaded package to a quorum of servers.
+/// The timeout for replicating an uploaded package to a quorum of servers, for each GiB.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The poll interval for replication.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -88,7 +88,8 @@ async fn send_one(
             part = read(file, at, size).map_err(|error| SendError::Other(error.into()))?;
             continue;
         }
-        if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT {
+        let gibibytes = u32::try_from(size.div_ceil(1 << 30)).unwrap_or(u32::MAX);
+        if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT * gibibytes {
             let message = format!("package {} was uploaded, but not replicated to a quorum of servers", path.short());
             let error =
                 CommandError::new(message).hint("`icefield cluster member list` shows which servers are reachable");

@@ -30,7 +30,7 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 use crate::verifier::{FileHashes, NarVerifier};
 
 /// The maximum size of a package, in bytes.
-pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
+pub const MAX_PACKAGE_SIZE: u64 = 16 << 30;
 /// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
 const DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// The maximum number of files, directories and symlinks in a package.
@@ -41,7 +41,7 @@ const MAX_ENTRIES: usize = 250_000;
 pub struct Packages {
     directory: Arc<Directory>,
     /// Serializes writes of upload chunks.
-    upload_lock: Arc<Mutex<()>>,
+    uploads: Arc<Mutex<receive::UploadVerifiers>>,
 }
 
 impl Packages {
@@ -58,7 +58,7 @@ impl Packages {
 
     /// Wraps an open cache directory, which must hold packages.
     pub fn from_directory(directory: Arc<Directory>) -> Self {
-        Self { directory, upload_lock: Arc::default() }
+        Self { directory, uploads: Arc::default() }
     }
 
     /// Packs a directory, skipping entries for which `include` returns false. The result is reproducible: timestamps, owners and all

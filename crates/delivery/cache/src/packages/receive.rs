@@ -1,6 +1,8 @@
+use std::collections::VecDeque;
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
@@ -9,11 +11,43 @@ use super::{DISK_RESERVE_BYTES, MAX_PACKAGE_SIZE, Packages, info};
 use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
+use crate::verifier::NarVerifier;
 
 /// The TTL of an incomplete upload.
 pub(super) const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The file name suffix of incomplete uploads.
 pub(super) const SUFFIX: &str = ".package";
+/// The number of bytes after which an upload is flushed to the disk, so that its last request does not wait for all of them.
+const SYNC_INTERVAL: u64 = 64 << 20;
+
+/// The running hashes of the latest incomplete uploads, by file. Hashing gigabytes after the last chunk would exceed the timeout of
+/// that request. An upload without an entry, as after a restart, is read again instead.
+#[derive(Default)]
+pub(super) struct UploadVerifiers(VecDeque<(PathBuf, NarVerifier)>);
+
+impl UploadVerifiers {
+    const CAPACITY: usize = 64;
+
+    /// Removes the verifier of a file, and returns one that has seen its first `offset` bytes.
+    fn take(&mut self, file: &Path, offset: u64) -> Option<NarVerifier> {
+        let known = self.0.iter().position(|(path, _)| path == file).and_then(|index| self.0.remove(index));
+        if offset == 0 {
+            return NarVerifier::new(&Compression::None, MAX_PACKAGE_SIZE).ok();
+        }
+        known.map(|(_, verifier)| verifier).filter(|verifier| verifier.unpacked() == offset)
+    }
+
+    fn insert(&mut self, file: PathBuf, verifier: NarVerifier) {
+        self.0.push_front((file, verifier));
+        self.0.truncate(Self::CAPACITY);
+    }
+}
+
+impl fmt::Debug for UploadVerifiers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(path, _)| path)).finish()
+    }
+}
 
 /// An error storing a chunk of a package upload.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +96,7 @@ impl Packages {
         at: u64,
         part: &[u8],
     ) -> Result<u64, ReceiveError> {
-        let _guard = self.upload_lock.lock();
+        let mut verifiers = self.uploads.lock();
         if size > MAX_PACKAGE_SIZE {
             return Err(ReceiveError::TooLarge(MAX_PACKAGE_SIZE));
         }
@@ -91,9 +125,17 @@ impl Packages {
             file.set_len(here)?;
             return Err(error.into());
         }
-        if after == size
-            && let Err(error) = self.complete(path, &file, &name)
-        {
+        // Invalid content is reported when the complete file is read again.
+        let verifier =
+            verifiers.take(&name, here).and_then(|mut verifier| verifier.update(part).is_ok().then_some(verifier));
+        if after < size {
+            if here / SYNC_INTERVAL != after / SYNC_INTERVAL {
+                file.sync_data()?;
+            }
+            if let Some(verifier) = verifier {
+                verifiers.insert(name, verifier);
+            }
+        } else if let Err(error) = self.complete(path, &file, &name, verifier) {
             fs::remove_file(&name)?;
             return Err(error);
         }
@@ -101,8 +143,17 @@ impl Packages {
     }
 
     /// Verifies a complete upload, and moves it into place.
-    fn complete(&self, path: &StorePath, file: &File, name: &Path) -> Result<(), ReceiveError> {
-        let hashes = check_file(file, &Compression::None, MAX_PACKAGE_SIZE);
+    fn complete(
+        &self,
+        path: &StorePath,
+        file: &File,
+        name: &Path,
+        verifier: Option<NarVerifier>,
+    ) -> Result<(), ReceiveError> {
+        let hashes = match verifier {
+            Some(verifier) => verifier.finish(),
+            None => check_file(file, &Compression::None, MAX_PACKAGE_SIZE),
+        };
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
             None => ReceiveError::HashMismatch(error.to_string()),

@@ -1,24 +1,37 @@
-//! Converts a Compose file to `icefield.star`, with a note for everything that is changed or skipped.
+//! Converts a Compose project to `icefield.star`.
 //!
-//! It does no I/O: other project files are accessed through [`ProjectFiles`].
+//! `load` does the work of `docker compose config`: it yields one tree in the long syntax. The other modules translate that tree. They
+//! remove each key that they read, and `keys` ranks those that remain, so no key is dropped without a note.
+//!
+//! There is no I/O: files are accessed through [`ProjectFiles`].
 
+mod container;
+mod keys;
+mod lifecycle;
+mod load;
 mod mounts;
+mod networks;
+mod paths;
 mod ports;
 mod project;
+mod relations;
 mod service;
-mod settings;
 #[cfg(test)]
 mod tests;
-mod variables;
+mod units;
 
-use std::fmt;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-pub use project::convert;
+use crate::notes::Notes;
 
-/// The size limit for the Compose file and the files that it references, in bytes.
+/// The size limit for each Compose file and environment file, in bytes.
 pub const MAX_FILE_SIZE: usize = 1 << 20;
 
-/// The directory of a Compose file. Paths are relative to it and contain no `..`.
+/// The default names of a Compose file, the preferred one first.
+pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+
+/// Access to a project's files. Paths are relative to its directory, or absolute; an implementation may refuse those outside it.
 pub trait ProjectFiles {
     /// Returns the file type at a path.
     fn kind(&self, path: &str) -> ProjectEntry;
@@ -39,46 +52,118 @@ pub enum ProjectEntry {
     Program,
 }
 
+/// The selection of a project, like the global options of `docker compose`. Paths are relative to `directory`, or absolute.
+#[derive(Clone, Debug, Default)]
+pub struct ComposeOptions {
+    /// The absolute path of the project's directory.
+    pub directory: PathBuf,
+    /// The files to merge, in order. If empty, those of `COMPOSE_FILE`, or else the default file and its override file.
+    pub files: Vec<String>,
+    /// True to add the override file, if `files` is a single file with a default name.
+    pub find_override: bool,
+    /// The files with variables; `.env` if empty.
+    pub env_files: Vec<String>,
+    /// The variables of the shell, which take precedence over `env_files`.
+    pub environment: BTreeMap<String, String>,
+    /// The active profiles; those of `COMPOSE_PROFILES` if empty.
+    pub profiles: Vec<String>,
+    /// The project's name; by default `COMPOSE_PROJECT_NAME`, the file's `name`, or the directory's name.
+    pub name: Option<String>,
+}
+
 /// The result of a conversion.
-#[derive(Debug)]
 pub struct ComposeConversion {
-    /// The text of `icefield.star`. It has the notes as comments.
-    pub starlark: String,
-    /// The differences from the Compose file.
-    pub notes: Vec<ComposeNote>,
+    /// The project's name, as a DNS label.
+    pub name: String,
+    /// The directory that the generated paths are relative to: the project's, or an ancestor if builds or mounts use `..`.
+    pub root: PathBuf,
+    /// The differences from Compose.
+    pub notes: Notes,
+    /// The secrets that services use and the project provides, by their names in the cluster.
+    pub secrets: BTreeMap<String, SecretSource>,
+    /// The Starlark for the services, jobs and rules: all that a team's stack needs.
+    pub workloads: String,
+    /// The Starlark for a node that fits them.
+    node: String,
 }
 
-/// A note about a Compose setting that was changed or skipped, or that needs manual action.
-#[derive(Debug)]
-pub struct ComposeNote {
-    /// The converted service name; `None` for a note about the whole file.
-    pub service: Option<String>,
-    /// The message, in one line without control characters.
-    pub message: String,
-}
-
-impl fmt::Display for ComposeNote {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.service {
-            Some(service) => write!(formatter, "{service}: {}", self.message),
-            None => formatter.write_str(&self.message),
-        }
+impl ComposeConversion {
+    /// Returns the text of `icefield.star` for the cluster with this name. It ends with the notes.
+    pub fn starlark(&self, cluster: &str) -> String {
+        let cluster = crate::starlark::quote(cluster);
+        format!(
+            "# Imported from a Compose project.\n\ncluster({cluster})\n{}{}{}",
+            self.node,
+            self.workloads,
+            self.notes.comments()
+        )
     }
 }
 
-/// An error converting a Compose file.
+/// The origin of a secret's value.
+pub enum SecretSource {
+    /// A path for [`ProjectFiles`].
+    File(String),
+    /// The value of a variable.
+    Value(String),
+}
+
+/// Loads and converts a project.
+///
+/// # Errors
+/// Compose would reject the project too, or it exceeds a limit. Settings without a counterpart are notes, not errors.
+pub fn convert(options: &ComposeOptions, files: &dyn ProjectFiles) -> Result<ComposeConversion, ComposeError> {
+    project::translate(load::load(options, files)?, &options.directory, files)
+}
+
+/// An error loading a Compose project.
 #[derive(Debug, thiserror::Error)]
 pub enum ComposeError {
-    /// The text is not YAML, or its aliases or its depth exceed the parser's budget.
-    #[error("invalid YAML: {0}")]
-    Syntax(String),
-    /// The file has no convertible service.
-    #[error("no services with an image or a build found")]
+    /// A required file cannot be read.
+    #[error("cannot read {0:?}: it must be a text file of at most 1 MiB, and not a link that leaves the project")]
+    Unreadable(String),
+    /// A file is malformed, or its aliases or its depth exceed the parser's budget.
+    #[error("invalid syntax in {file:?}: {reason}")]
+    Syntax {
+        /// The file's path.
+        file: String,
+        /// The parser's message.
+        reason: String,
+    },
+    /// A key has a value that the specification does not allow.
+    #[error("invalid {key}: {value:?}")]
+    Invalid {
+        /// The key, such as `ports`.
+        key: &'static str,
+        /// The offending text.
+        value: String,
+    },
+    /// A service refers to one that does not exist.
+    #[error("{from:?} refers to the service {service:?}, which is undefined or not in an active profile")]
+    UnknownService {
+        /// The referring service.
+        from: String,
+        /// The missing service.
+        service: String,
+    },
+    /// References form a cycle, or are nested too deeply.
+    #[error("{0} has a cycle, or is nested too deeply")]
+    Cycle(&'static str),
+    /// The project has nothing to run.
+    #[error("no services found; if all of them have profiles, select one with --profile")]
     NoServices,
-    /// The file exceeds a limit of the conversion.
-    #[error("the Compose file is too large once its variables and referenced files are included; split it")]
+    /// The project exceeds a limit of the conversion.
+    #[error("the Compose project is too large once its variables and referenced files are included; split it")]
     TooLarge,
     /// A string has a malformed reference to a variable, or a NUL character.
     #[error("{0:?} has a NUL character or a malformed ${{…}}; write $$ for a literal $")]
     Interpolation(String),
+    /// A variable in `${NAME:?message}` has no value.
+    #[error("required variable {name} has no value ({message:?}); set it in .env, or with -D {name}=VALUE")]
+    MissingVariable {
+        /// The variable's name.
+        name: String,
+        /// The message from the file.
+        message: String,
+    },
 }

@@ -1,251 +1,238 @@
-//! Volumes, bind mounts, secrets and configs.
+//! Volumes, bind mounts, devices, secrets and configs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeSet;
 
-use super::service::{ServiceReader, project_path};
-use super::{ComposeError, ProjectEntry};
-use crate::starlark::{SourceList, enclose, quote, unique_name, valid_name};
+use super::service::{ServiceReader, quoted};
+use super::units::boolean;
+use super::{ProjectEntry, SecretSource, paths};
+use crate::notes::Severity::{Blocking, Changed, Info};
+use crate::starlark::{SourceList, enclose, quote};
 use crate::yaml::Yaml;
 
-/// The mounts of one service, as Starlark source.
-#[derive(Default)]
-struct MountTable {
-    targets: BTreeSet<String>,
-    /// The name of each volume, by its source in the Compose file.
-    volumes: BTreeMap<String, String>,
-    /// The targets of bind mounts that were dropped because the image already contains their files.
-    in_image: Vec<String>,
-    mounts: SourceList,
-    files: Vec<String>,
-    tmpfs: Vec<String>,
-    needs_root: bool,
+/// The `driver_opts` of a volume that have a counterpart.
+pub(super) enum VolumeBacking {
+    /// A path that is bound.
+    Bind(String),
+    /// The source of an `nfs()` call.
+    Nfs(String),
+    Tmpfs,
 }
 
-impl MountTable {
-    fn add_volume(&mut self, source: &str, target: &str) {
-        let wanted = source.rsplit('/').next().unwrap_or(source);
-        let name = match self.volumes.get(source) {
-            Some(name) => name.clone(),
-            None => unique_name(wanted, |name| self.volumes.values().any(|taken| taken == name)),
-        };
-        self.mounts.entry(target, quote(&name));
-        self.volumes.insert(source.to_owned(), name);
-    }
-
-    fn add_file(&mut self, target: &str, content: &str, mode: Option<&str>) {
-        let mut file = SourceList(vec![quote(target)]);
-        file.set("content", content);
-        mode.into_iter().for_each(|mode| file.set("mode", quote(mode)));
-        self.files.push(enclose("file(", &file.0, ")"));
+impl VolumeBacking {
+    pub(super) fn of(definition: &Yaml) -> Option<Self> {
+        let [kind, options, device] = ["type", "o", "device"].map(|key| definition.at("driver_opts").at(key).as_text());
+        match kind {
+            _ if options.contains("bind") => Some(Self::Bind(device.to_owned())),
+            "tmpfs" => Some(Self::Tmpfs),
+            "nfs" | "nfs4" => {
+                let (host, path) = device.split_once(':').unwrap_or(("", device));
+                let server = options.split(',').find_map(|option| option.strip_prefix("addr=")).unwrap_or(host);
+                let others: Vec<_> = options.split(',').filter(|option| !option.starts_with("addr=")).collect();
+                let options = quote(&others.join(","));
+                Some(Self::Nfs(format!("nfs({}, {}, options = {options}, shared = True)", quote(server), quote(path))))
+            }
+            _ => None,
+        }
     }
 }
 
-impl ServiceReader<'_> {
-    pub(crate) fn mounts(&mut self) -> Result<(), ComposeError> {
-        let mut table = MountTable::default();
-        // Anonymous volumes come last, because they depend on the directories that they lie in.
-        let mut volumes = self.list("volumes");
-        volumes.sort_by_key(|item| matches!(item, Yaml::Text(text) if !text.contains(':')));
-        for item in volumes {
-            self.volume(item, &mut table)?;
+impl ServiceReader<'_, '_> {
+    pub(super) fn mounts(&mut self) {
+        let mut mounts = SourceList::default();
+        let mut tmpfs = BTreeSet::new();
+        for mut item in self.keys.take("volumes").items() {
+            let target = paths::join("/", item.take("target").as_text());
+            if item.at("type").as_text() == "tmpfs" {
+                tmpfs.insert(target);
+            } else if let Some(source) = self.mount_source(&target, &item) {
+                mounts.entry(&target, source);
+            }
+            for key in ["type", "source", "read_only", "volume.nocopy", "volume.subpath", "image"] {
+                item.take(key);
+            }
+            // These only concern the machine that Docker runs on.
+            for key in ["consistency", "bind.selinux", "bind.create_host_path"] {
+                item.take(key);
+            }
+            self.report_unread("volumes", &item);
         }
         for section in ["secrets", "configs"] {
-            for item in self.list(section) {
-                self.secret_or_config(section, item, &mut table)?;
+            for item in self.keys.take(section).items() {
+                self.secret_or_config(section, item, &mut mounts);
             }
         }
         for text in self.texts("tmpfs") {
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
             if !options.is_empty() {
-                self.note(format!("the options of tmpfs {path} are not converted"));
+                self.note(Changed, "the options of tmpfs are dropped: it counts as the replica's memory");
             }
-            let target = self.claim(path, &mut table);
-            table.tmpfs.extend(target.as_deref().map(quote));
+            tmpfs.insert(paths::clean(path));
         }
+        self.draft.container.group("mounts", "{", &mounts.0, "}");
+        self.draft.container.group("tmpfs", "[", &quoted(&tmpfs), "]");
+        self.devices();
+    }
+
+    fn devices(&mut self) {
         let mut devices = Vec::new();
-        for text in self.texts("devices") {
-            let path = text.split(':').next().unwrap_or_default();
-            if text != path && text != format!("{path}:{path}") {
-                self.note(format!("device {text} keeps its host path and permissions"));
+        for mut item in self.keys.take("devices").items() {
+            let [source, target] = ["source", "target"].map(|key| paths::clean(item.take(key).as_text()));
+            self.report_unread("devices", &item);
+            if source.starts_with('/') && (target == source || target == ".") {
+                devices.push(quote(&source));
+                self.draft.needs_root = true;
+            } else {
+                self.note(Blocking, format!("the device {source} must have the same path in the container"));
             }
-            devices.extend(self.claim(path, &mut table).as_deref().map(quote));
         }
-        if table.needs_root || !devices.is_empty() {
-            self.draft.arguments.set("user", quote("root"));
-            self.note("mounting host paths or devices requires an agent started with --allow-user root");
-        }
-        if self.draft.replicas > 1 && !table.volumes.is_empty() {
-            self.note("each replica gets its own volumes; use nfs(shared = True) to share one");
-        }
-        let volumes: Vec<_> = table.volumes.values().map(|name| format!("{}: volume()", quote(name))).collect();
-        self.draft.arguments.group("volumes", "{", &volumes, "}");
-        self.draft.arguments.group("files", "[", &table.files, "]");
-        self.draft.container.group("mounts", "{", &table.mounts.0, "}");
-        self.draft.container.group("tmpfs", "[", &table.tmpfs, "]");
         self.draft.container.group("devices", "[", &devices, "]");
-        Ok(())
     }
 
-    /// Reserves a mount point in the container, and returns it normalized.
-    fn claim(&mut self, path: &str, table: &mut MountTable) -> Option<String> {
-        let target = normalize_absolute(path).filter(|target| table.targets.insert(target.clone()));
-        if target.is_none() {
-            self.note(format!(
-                "mount at {path:?} is skipped: the path is not absolute and normalized, or is already in use"
-            ));
-        }
-        target
-    }
-
-    fn volume(&mut self, mut item: Yaml, table: &mut MountTable) -> Result<(), ComposeError> {
-        let [kind, source, target, options] = if matches!(item, Yaml::Map(_)) {
-            let fields = ["type", "source", "target", "read_only"].map(|key| self.text(item.take(key), "volumes"));
-            self.report_unread(&item, "volumes.");
-            fields.map(Option::unwrap_or_default)
-        } else {
-            let text = self.text(item, "volumes").unwrap_or_default();
-            let (source, rest) = text.split_once(':').unwrap_or(("", &text));
-            let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
-            ["", source, target, options].map(str::to_owned)
+    /// Returns the value in `mounts` for an item of `volumes`; `None` after a note.
+    fn mount_source(&mut self, target: &str, item: &Yaml) -> Option<String> {
+        let source = item.at("source").as_text();
+        let read_only = boolean(item.at("read_only").as_text()) == Some(true);
+        let subpath = paths::clean(item.at("volume.subpath").as_text());
+        let name = match item.at("type").as_text() {
+            "bind" => return self.bind(source, read_only),
+            "volume" if source.is_empty() => {
+                let name = self.project.volume_name(&format!("{}{target}", self.compose_name));
+                self.draft.volumes.insert(name.clone(), "volume()".to_owned());
+                name
+            }
+            "volume" => {
+                let Some(definition) = self.project.definitions.at("volumes").get(source) else {
+                    self.note(Blocking, format!("the volume {source} is not defined"));
+                    return None;
+                };
+                match VolumeBacking::of(definition) {
+                    Some(VolumeBacking::Bind(path)) => return self.bind(&paths::join(&path, &subpath), read_only),
+                    Some(VolumeBacking::Nfs(call)) => {
+                        let name = self.project.volume_name(source);
+                        self.draft.volumes.insert(name.clone(), call);
+                        name
+                    }
+                    Some(VolumeBacking::Tmpfs) => {
+                        self.note(Changed, format!("the volume {source} is on disk, and keeps its files"));
+                        self.shared_volume(source)
+                    }
+                    None => self.shared_volume(source),
+                }
+            }
+            other => {
+                self.note(Blocking, format!("mounts of type {other:?} are not supported"));
+                return None;
+            }
         };
-        let read_only = options.split(',').any(|option| ["ro", "true"].contains(&option));
-        for option in options.split(',').filter(|option| !["", "ro", "rw", "true", "false"].contains(option)).take(8) {
-            self.note(format!("option {option} of the mount at {target} is not converted"));
+        let mut mount = SourceList(vec![quote(&name)]);
+        if read_only {
+            mount.set("read_only", "True");
         }
-        let Some(target) = self.claim(&target, table) else { return Ok(()) };
-        if kind == "tmpfs" {
-            table.tmpfs.push(quote(&target));
-        } else if source.is_empty() && table.in_image.iter().any(|outer| Path::new(&target).starts_with(outer)) {
-            self.note(format!("volume at {target} is skipped: it would hide the image's files"));
-        } else if source.is_empty() {
-            table.add_volume(&target, &target);
-        } else if source.ends_with("docker.sock") {
-            self.note(format!("{source} is skipped: nodes run no Docker daemon"));
-        } else if ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
-            self.note(format!("{source} is skipped: it would require root; set TZ in env"));
-        } else if let Some(path) = normalize_absolute(&source) {
-            let writable = if read_only { "" } else { ", writable = True" };
-            table.mounts.entry(&target, format!("node_path({}{writable})", quote(&path)));
-            table.needs_root = true;
-        } else if kind == "bind" || source.starts_with(['.', '~', '/']) {
-            self.bind(&source, &target, read_only, table)?;
-        } else {
+        if subpath != "." {
+            mount.set("subpath", quote(&subpath));
+        }
+        if boolean(item.at("volume.nocopy").as_text()) == Some(true) {
+            mount.set("seed", "False");
+        }
+        Some(if mount.0.len() == 1 { quote(&name) } else { enclose("mount(", &mount.0, ")") })
+    }
+
+    /// Declares a volume, and returns its name. It is shared even with one user, so that adding a second one keeps the data.
+    fn shared_volume(&mut self, source: &str) -> String {
+        let name = self.project.volume_name(source);
+        self.draft.volumes.insert(name.clone(), format!("volume(shared = {})", quote(&name)));
+        self.draft.storage.insert(name.clone(), true);
+        name
+    }
+
+    fn bind(&mut self, source: &str, read_only: bool) -> Option<String> {
+        if !paths::is_host_path(source) {
+            let path = self.project.output_path(source);
+            *self.draft.storage.entry(format!("./{path}")).or_default() |= !read_only;
+            if source == "." || self.project.files.kind(&paths::join(source, ".env")) == ProjectEntry::File {
+                self.note(Info, format!("`apply` uploads all files in {source}, including any .env"));
+            }
             if read_only {
-                self.note(format!("the volume {source} is writable"));
+                return Some(format!("bind({}, read_only = True)", quote(&path)));
             }
-            table.add_volume(&source, &target);
-            self.draft.storage.insert(source);
+            self.note(Info, "bind mounts are live in `icefield dev`; a cluster writes to its own persistent copy");
+            return Some(format!("bind({})", quote(&path)));
         }
-        Ok(())
-    }
-
-    fn bind(
-        &mut self,
-        source: &str,
-        target: &str,
-        read_only: bool,
-        table: &mut MountTable,
-    ) -> Result<(), ComposeError> {
-        let Some(path) = project_path(source) else {
-            self.note(format!("{source} is outside the project's directory, so {target} is an empty volume"));
-            table.add_volume(source, target);
-            return Ok(());
-        };
-        let is_data = !read_only && (target.starts_with("/var/lib/") || target.ends_with("data"));
-        match self.files.kind(&path) {
-            ProjectEntry::Directory if !is_data && self.draft.copied_directory.as_ref() == Some(&path) => {
-                self.note(format!(
-                    "{source} is not mounted: it is part of the image, which `icefield dev` rebuilds after each change"
-                ));
-                table.in_image.push(target.to_owned());
-            }
-            ProjectEntry::Directory if !is_data => {
-                table.mounts.entry(target, format!("directory({})", quote(&path)));
-                if path == "." || self.files.read(&format!("{path}/.env")).is_some() {
-                    self.note(format!(
-                        "all files in {source} are uploaded to the cluster; exclude secrets with directory(exclude = […])"
-                    ));
-                }
-                if !read_only {
-                    self.note(format!("{target} is a read-only copy of {source}; run `icefield apply` to update it"));
-                }
-            }
-            ProjectEntry::Directory | ProjectEntry::Empty => {
-                self.note(format!("{source} becomes a volume, which starts empty"));
-                table.add_volume(&path, target);
-                self.draft.storage.insert(source.to_owned());
-            }
-            kind => self.project_file(source, target, (kind == ProjectEntry::Program).then_some("0755"), table)?,
+        if source.ends_with("docker.sock") || source.starts_with("/var/lib/docker") {
+            self.note(Blocking, format!("{source} is not mounted: nodes run no Docker daemon"));
+            return None;
         }
-        Ok(())
-    }
-
-    fn project_file(
-        &mut self,
-        source: &str,
-        target: &str,
-        mode: Option<&str>,
-        table: &mut MountTable,
-    ) -> Result<(), ComposeError> {
-        match project_path(source).and_then(|path| Some((self.files.read(&path)?, path))) {
-            Some((text, path)) => {
-                self.variables.charge_budget(text.len())?;
-                self.draft.texts.push(text);
-                table.add_file(target, &format!("text_file({})", quote(&path)), mode);
-            }
-            None => self.note(format!("{source} is skipped: not a small text file in the project directory")),
+        if ["/etc/localtime", "/etc/timezone"].contains(&source) {
+            self.note(Changed, "the node's time zone is not mounted, which would require root; set TZ");
+            return None;
         }
-        Ok(())
+        if source.starts_with('~') {
+            if read_only {
+                self.note(Blocking, format!("{source} does not exist on nodes; move it into the project"));
+                return None;
+            }
+            self.note(Changed, format!("{source} becomes a volume, which starts empty; see `icefield volume import`"));
+            return Some(format!("mount({}, seed = False)", quote(&self.shared_volume(source))));
+        }
+        self.draft.needs_root = true;
+        self.note(Changed, "host paths must exist on the node, and do not pin the service to it; see require");
+        let writable = if read_only { "" } else { ", writable = True" };
+        Some(format!("node_path({}{writable})", quote(source)))
     }
 
     /// Reads an item of `secrets` or `configs`, which refers to the top-level section of the same name.
-    fn secret_or_config(&mut self, section: &str, mut item: Yaml, table: &mut MountTable) -> Result<(), ComposeError> {
-        let source = if matches!(item, Yaml::Map(_)) { item.take("source") } else { std::mem::take(&mut item) };
-        let source = self.text(source, section).unwrap_or_default();
-        let target = self.text(item.take("target"), section).unwrap_or_else(|| source.clone());
-        let mode = self.text(item.take("mode"), section).and_then(|mode| match mode.strip_prefix('0') {
-            Some(octal) => u16::from_str_radix(octal.trim_start_matches('o'), 8).ok(),
-            None => mode.parse().ok(),
-        });
-        let mode = mode.map(|bits| format!("{:04o}", bits & 0o777));
-        self.report_unread(&item, &format!("{section}."));
-        let directory = if section == "secrets" { "/run/secrets/" } else { "/" };
-        let target = if target.starts_with('/') { target } else { format!("{directory}{target}") };
-        let Some(target) = self.claim(&target, table) else { return Ok(()) };
-        let definition = self.root.get(section).and_then(|all| all.get(&source));
-        let field = |key: &str| match definition?.get(key)? {
-            Yaml::Text(text) => Some(text),
-            _ => None,
+    fn secret_or_config(&mut self, section: &str, mut item: Yaml, mounts: &mut SourceList) {
+        let [source, target, mode, uid, gid] =
+            ["source", "target", "mode", "uid", "gid"].map(|key| item.take(key).as_text().to_owned());
+        self.report_unread(section, &item);
+        let Some(definition) = self.project.definitions.at(section).get(&source) else {
+            return self.note(Blocking, format!("{section}.{source} is not defined"));
         };
-        let file = field("file").map(|file| self.variables.inline_values(file));
-        self.variables.charge_budget(file.as_ref().map_or(0, String::len))?;
-        if section == "secrets" {
-            let name = valid_name(&source);
-            // Compose lets every user of the container read a secret.
-            table.add_file(&target, &format!("secret({})", quote(&name)), mode.as_deref().or(Some("0444")));
-            let file = file.and_then(|file| Some(format!(" --file {}", shlex::try_quote(&file).ok()?)));
-            self.note(format!("store its secret: icefield secret set {name}{}", file.unwrap_or_default()));
-        } else if let Some(file) = file {
-            self.project_file(&file, &target, mode.as_deref(), table)?;
-        } else if let Some(content) = field("content") {
-            let text = self.variables.current(content);
-            self.variables.charge_budget(text.len() + content.len())?;
-            self.draft.texts.push(text);
-            table.add_file(&target, &self.variables.expression(content, "$"), mode.as_deref());
-        } else {
-            self.note(format!("config {source} is skipped: it has neither file nor content"));
+        let file = definition.get("file").map(Yaml::as_text);
+        let content = match (section, file, definition.get("content")) {
+            ("secrets", ..) => self.secret(&source, definition),
+            (_, Some(file), _) => {
+                if let Some(bound) = self.bind(file, true) {
+                    mounts.entry(&target, bound);
+                }
+                return;
+            }
+            (_, None, Some(content)) => quote(content.as_text()),
+            (_, None, None) => return self.note(Blocking, format!("the config {source} has no file and no value")),
+        };
+        // Compose ignores the mode and the owner of a secret from a file, which it bind-mounts.
+        let mut bits = if file.is_some() { 0o444 } else { file_mode(&mode).unwrap_or(0o444) };
+        if file.is_none() && !(uid.is_empty() && gid.is_empty()) {
+            self.note(Changed, format!("the owner of {target} is dropped: all users of the container can read it"));
+            bits |= 0o444;
         }
-        Ok(())
+        let call = format!("file({}, content = {content}, mode = \"{:04o}\")", quote(&target), bits & 0o777);
+        self.draft.files.insert(target, call);
+    }
+
+    /// Records where the value of a secret comes from, and returns the reference to it.
+    fn secret(&mut self, source: &str, definition: &Yaml) -> String {
+        let project = &mut *self.project;
+        let name = project.secret_names.get(source);
+        let file = definition.at("file").as_text();
+        if let Some(value) = definition.get("content") {
+            project.secrets.insert(name.clone(), SecretSource::Value(value.as_text().to_owned()));
+        } else if matches!(project.files.kind(file), ProjectEntry::File | ProjectEntry::Program) {
+            project.secrets.insert(name.clone(), SecretSource::File(file.to_owned()));
+            if paths::is_host_path(file) || file.starts_with("../") {
+                project.notes.add(Changed, &name, format!("this secret is read from outside the project: {file}"));
+            }
+        } else {
+            project.notes.add(Changed, &name, "the project has no value for this secret; use `icefield secret set`");
+        }
+        format!("secret({})", quote(&name))
     }
 }
 
-/// Returns an absolute path in the form that `container()` accepts.
-fn normalize_absolute(path: &str) -> Option<String> {
-    let is_plain = path.len() <= 1_000 && !path.contains(|c: char| c.is_control() || ":,\"".contains(c));
-    if !is_plain {
-        return None;
+/// Parses permission bits. The YAML parser has converted `0o440` to decimal, but not `0440`.
+fn file_mode(text: &str) -> Option<u16> {
+    match text.strip_prefix('0') {
+        Some(octal) => u16::from_str_radix(octal.trim_start_matches('o'), 8).ok(),
+        None => text.parse().ok(),
     }
-    let below = project_path(path.strip_prefix('/')?.trim_start_matches('/'))?;
-    Some(if below == "." { "/".to_owned() } else { format!("/{below}") })
 }

@@ -1,196 +1,90 @@
-//! Ports. A service's name resolves to its node, so a port that others use must have the same number there.
+//! Published ports. Nothing else needs declaring: services reach all ports of each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use super::service::{ServiceDraft, ServiceReader};
+use super::load::port_range;
+use super::service::ServiceReader;
+use crate::notes::Severity::{Blocking, Changed, Info};
 use crate::starlark::{SourceList, quote, unique_name};
 use crate::yaml::Yaml;
 
-const MAX_PORTS: usize = 64;
-/// The lowest port that a node can open without root.
-const FIRST_UNPRIVILEGED: u16 = 1024;
-/// The port on which the nodes of `icefield dev` answer DNS.
-const DEV_DNS_PORT: u16 = 8053;
-/// The ports of well-known images: the port, its name, and the last part of each image's name.
-const WELL_KNOWN_PORTS: [(u16, &str, &[&str]); 14] = [
-    (80, "http", &["nginx", "httpd", "caddy", "wordpress", "nextcloud"]),
-    (2181, "zookeeper", &["zookeeper", "cp-zookeeper"]),
-    (3000, "http", &["grafana", "gitea"]),
-    (3306, "mysql", &["mysql", "mariadb"]),
-    (4222, "nats", &["nats"]),
-    (5432, "postgres", &["postgres", "postgresql", "postgis", "pgvector", "timescaledb"]),
-    (5672, "amqp", &["rabbitmq"]),
-    (6379, "redis", &["redis", "valkey"]),
-    (8080, "http", &["adminer", "keycloak"]),
-    (9090, "http", &["prometheus"]),
-    (9092, "kafka", &["kafka", "cp-kafka"]),
-    (9200, "http", &["elasticsearch", "opensearch"]),
-    (11211, "memcached", &["memcached"]),
-    (27017, "mongo", &["mongo"]),
-];
+const MAX_PORTS: usize = 1_000;
 
-/// A mapping from a host port to a container port.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) struct PortMapping {
-    /// The host port; `None` if it is allocated dynamically.
-    node: Option<u16>,
-    inner: u16,
-    is_udp: bool,
-}
-
-impl ServiceReader<'_> {
-    pub(crate) fn ports(&mut self) {
-        let is_host = |mode: &str| ["host", "bridge"].contains(&mode).then_some(mode == "host");
-        self.draft.host_network = self.setting("network_mode", is_host).unwrap_or(false);
-        for key in ["ports", "expose"] {
-            for mut item in self.list(key) {
-                let text = if matches!(item, Yaml::Map(_)) {
-                    let fields = ["published", "target", "protocol"].map(|field| self.text(item.take(field), key));
-                    self.report_unread(&item, "ports.");
-                    let [published, target, protocol] = fields.map(Option::unwrap_or_default);
-                    format!("{published}:{target}/{protocol}")
-                } else {
-                    self.text(item, key).unwrap_or_default()
-                };
-                match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MAX_PORTS) {
-                    Some(ports) => self.draft.ports.extend(ports),
-                    None => self.note(format!("port {text} is skipped: it is malformed, or there are too many ports")),
-                }
-                if text.matches(':').count() > 1 {
-                    self.note(format!("port {text} is published on the node's address, not only on the given one"));
-                }
-            }
-            if key == "ports" {
-                self.draft.published_ports = self.draft.ports.len();
-            }
+impl ServiceReader<'_, '_> {
+    /// Reads `ports`. Each port defines a variable, which must not be one of `environment`.
+    pub(super) fn ports(&mut self, environment: &Yaml) {
+        let items = self.keys.take("ports").items();
+        if self.draft.host_network && !items.is_empty() {
+            return self.note(Info, "ports is ignored with host networking, as in Compose");
         }
-    }
-}
-
-/// Parses `[[ADDRESS:]NODE:]INNER[/PROTOCOL]`, in which the numbers may be ranges.
-fn parse(text: &str) -> Option<Vec<PortMapping>> {
-    let range = |text: &str| {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let range = first.parse::<u16>().ok().filter(|first| *first > 0)?..=last.parse().ok()?;
-        (1..=MAX_PORTS).contains(&range.len()).then_some(range)
-    };
-    let (numbers, protocol) = text.split_once('/').unwrap_or((text, ""));
-    let mut parts = numbers.rsplit(':');
-    if !["", "tcp", "udp"].contains(&protocol) {
-        return None;
-    }
-    let inner = range(parts.next()?)?;
-    let mut nodes = match parts.next() {
-        None | Some("" | "0") => None,
-        Some(node) => Some(range(node).filter(|node| node.len() >= inner.len())?),
-    };
-    let is_udp = protocol == "udp";
-    Some(inner.map(|inner| PortMapping { node: nodes.as_mut().and_then(Iterator::next), inner, is_udp }).collect())
-}
-
-/// Returns the services that others refer to, each with the ports that are named with it, as in `db:5432`.
-pub(crate) fn references(drafts: &[ServiceDraft]) -> BTreeMap<String, BTreeSet<u16>> {
-    let names: BTreeSet<_> = drafts.iter().map(|draft| draft.compose_name.as_str()).collect();
-    let mut found = BTreeMap::<String, BTreeSet<u16>>::new();
-    for draft in drafts {
-        for (name, _) in &draft.dependencies {
-            found.entry(name.clone()).or_default();
+        if items.len() > MAX_PORTS {
+            return self.note(Blocking, format!("more than {MAX_PORTS} published ports; use network_mode: host"));
         }
-        let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"-_.:".contains(c);
-        for text in &draft.texts {
-            for word in text.replace("http://", " http:").split(is_separator) {
-                let address = word.strip_prefix("http:");
-                let mut parts = address.unwrap_or(word).split(':');
-                let Some(host) = parts.next().filter(|host| names.contains(host)) else { continue };
-                let port = parts.next().map_or(address.map(|_| 80), |port| port.parse().ok().filter(|port| *port > 0));
-                if port.is_some() || host != draft.compose_name {
-                    found.entry(host.to_owned()).or_default().extend(port);
-                }
-            }
-        }
-    }
-    found
-}
-
-impl ServiceDraft {
-    /// Adds the ports that other services need, and writes all ports. `named` is `None` if nobody refers to the service.
-    pub(crate) fn declare_ports(&mut self, named: Option<&BTreeSet<u16>>) {
-        let mut wanted = self.ports.clone();
-        self.ports.truncate(self.published_ports);
-        let image = self.image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next());
-        let known = WELL_KNOWN_PORTS.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
-        let guessed = if wanted.is_empty() { known.map(|(port, ..)| port) } else { None };
-        let numbers = named.into_iter().flatten().take(MAX_PORTS).chain(guessed);
-        let numbers: Vec<_> = numbers.filter(|number| wanted.iter().all(|port| port.inner != **number)).collect();
-        wanted.extend(numbers.into_iter().map(|inner| PortMapping { node: None, inner: *inner, is_udp: false }));
-        for (index, port) in wanted.into_iter().enumerate() {
-            let fixed = PortMapping { node: Some(port.inner), ..port };
-            let is_published = index < self.published_ports;
-            let conflicting = self.ports.iter().find(|other| (other.node, other.is_udp) == (fixed.node, fixed.is_udp));
-            if conflicting == Some(&fixed) || (named.is_none() && is_published) {
-                continue;
-            }
-            if conflicting.is_some() || (named.is_none() && port.inner < FIRST_UNPRIVILEGED) {
-                self.notes.push(format!("other services cannot reach its port {} by that number", port.inner));
-            } else {
-                self.ports.push(fixed);
-            }
-        }
-        if self.host_network {
-            self.ports.iter_mut().for_each(|port| port.node = Some(port.inner));
-            self.container.set("network", quote("host"));
-        } else if self.ports.is_empty() {
-            self.notes.push("no ports detected; other services can reach only those listed in ports".to_owned());
-        }
-        self.write_ports();
-    }
-
-    fn write_ports(&mut self) {
+        let mut names = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         let mut ports = SourceList::default();
         let mut publish = SourceList::default();
-        let mut names = BTreeSet::new();
-        for (index, port) in self.ports.iter().enumerate().filter(|(index, port)| !self.ports[..*index].contains(port))
-        {
-            let known = WELL_KNOWN_PORTS.iter().find(|(number, ..)| *number == port.inner);
-            let protocol = if port.is_udp { "udp" } else { "tcp" };
-            let mut name =
-                known.map_or_else(|| format!("{protocol}-{}", port.inner), |(_, name, _)| (*name).to_owned());
-            if names.contains(&name) && index >= self.published_ports {
-                name += "-internal";
+        for mut item in items {
+            let [address, published, target, protocol] =
+                ["host_ip", "published", "target", "protocol"].map(|key| item.take(key).as_text().to_ascii_lowercase());
+            self.report_unread("ports", &item);
+            let inside = format!("{target}/{protocol}");
+            if !matches!(target.parse::<u16>(), Ok(1..)) || !["tcp", "udp"].contains(&protocol.as_str()) {
+                self.note(Blocking, format!("{inside} is not a TCP or UDP port"));
+                continue;
             }
-            let name = unique_name(&name, |name| names.contains(name));
-            let has_twin = self.ports.iter().any(|other| other.node == port.node && other.is_udp != port.is_udp);
-            match port.node {
-                None => ports.entry(&name, "dynamic()"),
-                Some(number) if port.is_udp || has_twin => ports.entry(&name, quote(&format!("{number}/{protocol}"))),
-                Some(number) => ports.entry(&name, number),
+            let Some(outside) = self.node_port(&address, &published) else { continue };
+            // Files often publish a port once for IPv4 and once for IPv6.
+            if !seen.insert((inside.clone(), outside.clone())) {
+                continue;
             }
-            if port.node != Some(port.inner) {
-                publish.entry(&name, port.inner);
-            }
-            if let Some(number) = port.node.filter(|number| *number < FIRST_UNPRIVILEGED) {
-                self.notes.push(format!("privileged port {number} requires a node whose agent runs as root"));
-            }
-            if port.node == Some(DEV_DNS_PORT) {
-                self.notes.push(format!("`icefield dev` uses port {DEV_DNS_PORT} for DNS; choose another port"));
-            }
+            // The name only decides whether `icefield dev` prints a URL, and the default port of a route.
+            let is_http = protocol == "tcp"
+                && ["80", "3000", "8000", "8080"].contains(&target.as_str())
+                && environment.get("PORT_HTTP").is_none()
+                && !names.contains("http");
+            let wanted = if is_http { "http".to_owned() } else { format!("{protocol}-{target}") };
+            let name = unique_name(&wanted, |name| names.contains(name));
+            ports.entry(&name, quote(&inside));
+            publish.entry(&name, outside);
             names.insert(name);
         }
-        self.container.group("publish", "{", &publish.0, "}");
-        let mut first = SourceList::default();
-        first.group("ports", "{", &ports.0, "}");
-        self.arguments.0.splice(..0, first.0);
+        self.draft.arguments.group("ports", "{", &ports.0, "}");
+        self.draft.container.group("publish", "{", &publish.0, "}");
     }
-}
 
-/// Returns a node count that fits all replicas without host port conflicts.
-pub(crate) fn nodes_needed(drafts: &[ServiceDraft]) -> u64 {
-    // Each service takes the nodes after the last one on which any of its ports is taken.
-    let mut taken = BTreeMap::<u16, u64>::new();
-    for draft in drafts {
-        let numbers = || draft.ports.iter().filter_map(|port| port.node);
-        let end = numbers().filter_map(|number| taken.get(&number)).max().unwrap_or(&0) + draft.replicas;
-        taken.extend(numbers().map(|number| (number, end)));
+    /// Returns the value for `publish`; `None` if it would open the port to more clients than Compose does.
+    fn node_port(&mut self, address: &str, published: &str) -> Option<String> {
+        let parsed = address.parse::<IpAddr>().ok();
+        let is_loopback = parsed.is_some_and(|address| address.is_loopback());
+        if !address.is_empty() && !is_loopback && !parsed.is_some_and(|address| address.is_unspecified()) {
+            self.note(Blocking, format!("ports cannot be published on {address} alone; use 127.0.0.1 or no address"));
+            return None;
+        }
+        if !["", "0.0.0.0", "127.0.0.1"].contains(&address) {
+            let instead = if is_loopback { "127.0.0.1" } else { "all IPv4 addresses" };
+            self.note(Changed, format!("ports are published on {instead} instead of {address}"));
+        }
+        let Some(range) = port_range(if published.is_empty() { "0" } else { published }) else {
+            self.note(Blocking, format!("invalid published port {published}"));
+            return None;
+        };
+        let mut number = *range.start();
+        if self.draft.replicas > 1 && range.len() > 1 {
+            self.note(Changed, format!("the cluster picks each replica's port, which may be outside {published}"));
+            number = 0;
+        } else if self.draft.replicas > 1 && number > 0 {
+            self.note(Changed, "replicas with a fixed published port need a node each; use a gateway()");
+        }
+        match (number, is_loopback) {
+            (0, false) => Some("dynamic()".to_owned()),
+            (0, true) => {
+                self.note(Blocking, "a port on 127.0.0.1 needs a fixed published number");
+                None
+            }
+            (_, false) => Some(number.to_string()),
+            (_, true) => Some(quote(&format!("127.0.0.1:{number}"))),
+        }
     }
-    taken.into_values().max().unwrap_or(0).max(1)
 }

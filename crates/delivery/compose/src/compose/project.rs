@@ -1,191 +1,278 @@
-//! Resolves the dependencies between Compose services, and generates the Starlark file.
+//! Translates all services of a loaded project, and writes their declarations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
-use super::ports::{nodes_needed, references};
-use super::service::{ServiceDraft, ServiceReader, unsupported_note};
-use super::settings::DEFAULT_MEMORY;
-use super::variables::ComposeVariables;
-use super::{ComposeConversion, ComposeError, ComposeNote, MAX_FILE_SIZE, ProjectFiles};
-use crate::starlark::{comment, enclose, indented, one_line, quote, unique_name, valid_name};
+use icefield_spec::{BindUpload, Revision};
+
+use super::load::LoadedProject;
+use super::mounts::VolumeBacking;
+use super::networks::allow_rules;
+use super::relations::Relations;
+use super::service::{Role, ServiceDraft, ServiceReader};
+use super::{ComposeConversion, ComposeError, ProjectFiles, SecretSource, keys, paths};
+use crate::notes::Notes;
+use crate::notes::Severity::{Blocking, Changed, Info};
+use crate::starlark::{quote, valid_name};
 use crate::yaml::Yaml;
 
-const MAX_SERVICES: usize = 200;
-
-/// Converts the text of a Compose file. The cluster is named `cluster`, or else by the file's `name`, or else `project`.
-///
-/// Fails if the text is not YAML, has no service to run, has a malformed `${…}`, or is too large.
-pub fn convert(
-    text: &str,
-    project: &str,
-    cluster: Option<&str>,
-    files: &dyn ProjectFiles,
-) -> Result<ComposeConversion, ComposeError> {
-    if text.len() > MAX_FILE_SIZE {
-        return Err(ComposeError::TooLarge);
-    }
-    let mut root = Yaml::parse(text).map_err(|error| ComposeError::Syntax(error.0))?;
-    let mut variables = ComposeVariables::default();
-    variables.load(&files.read(".env").unwrap_or_default())?;
-    variables.insert_tree_placeholders(&mut root)?;
-    let Yaml::Map(mut services) = root.take("services") else { return Err(ComposeError::NoServices) };
-    if services.len() > MAX_SERVICES {
-        return Err(ComposeError::TooLarge);
-    }
-    share_builds(&mut services, &mut variables)?;
-    let cluster = match (cluster, root.take("name")) {
-        (Some(name), _) => name.to_owned(),
-        (None, Yaml::Text(name)) => valid_name(&variables.inline_values(&name)),
-        _ => valid_name(project),
-    };
-    let mut notes = Vec::new();
-    let mut drafts = Vec::new();
-    // A name that is valid already must not go to a renamed service.
-    let mut names: BTreeSet<_> = services.iter().map(|(name, _)| name.clone()).collect();
-    for (compose_name, keys) in services {
-        let name = unique_name(&compose_name, |name| name != compose_name && names.contains(name));
-        names.insert(name.clone());
-        let missing = format!("service {name} is skipped: it has no image, and no build in this directory");
-        let draft = ServiceDraft { compose_name, name, ..ServiceDraft::default() };
-        match (ServiceReader { files, variables: &mut variables, root: &root, keys, draft }).read()? {
-            Some(draft) => drafts.push(draft),
-            None => notes.push(missing),
-        }
-    }
-    if drafts.is_empty() {
-        return Err(ComposeError::NoServices);
-    }
-    report_top_level(root, &mut notes);
-    if files.read("compose.override.yaml").or_else(|| files.read("docker-compose.override.yml")).is_some() {
-        notes.push("the override file is not read; import the output of `docker compose config` instead".to_owned());
-    }
-    let jobs = resolve_dependencies(&mut drafts, &mut notes);
-    let variables = variables.declarations(&mut notes);
-    let machines = machines(&drafts, &mut notes);
-    let mut starlark = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
-    starlark.extend(notes.iter().map(|note| comment(note)));
-    let separator = if variables.is_empty() { "" } else { "\n" };
-    starlark += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));
-    let mut notes: Vec<_> = notes.iter().map(|note| ComposeNote { service: None, message: one_line(note) }).collect();
-    for mut draft in drafts {
-        let call = call(&mut draft, &jobs);
-        let mut seen = BTreeSet::new();
-        starlark.push('\n');
-        for note in draft.notes.iter().filter(|note| seen.insert(*note)) {
-            starlark += &comment(note);
-            notes.push(ComposeNote { service: Some(draft.name.clone()), message: one_line(note) });
-        }
-        starlark += &call;
-    }
-    Ok(ComposeConversion { starlark, notes })
+/// Assigns distinct DNS labels to Compose's names.
+pub(super) struct NameTable {
+    /// The Compose name that each label stands for.
+    owners: BTreeMap<String, String>,
+    /// The names whose label was taken.
+    collisions: BTreeSet<String>,
 }
 
-/// If a service uses an image that another service builds, gives it the same build. Otherwise the image would be pulled from a registry.
-fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariables) -> Result<(), ComposeError> {
-    for at in 0..services.len() {
-        let keys = &services[at].1;
-        let Some(image) = keys.get("image") else { continue };
-        if keys.get("build").is_some() {
-            continue;
+impl NameTable {
+    /// Reserves those of `names` that are valid already.
+    fn new<'a>(names: impl Iterator<Item = &'a String>) -> Self {
+        Self { owners: names.map(|name| (name.clone(), name.clone())).collect(), collisions: BTreeSet::new() }
+    }
+
+    pub(super) fn get(&mut self, original: &str) -> String {
+        let mut name = valid_name(original);
+        if self.owners.entry(name.clone()).or_insert_with(|| original.to_owned()) != original {
+            self.collisions.insert(original.to_owned());
+            name = format!("{name}-{:.6}", Revision::of(original).short());
         }
-        let mut others = services.iter().filter(|(_, other)| other.get("image") == Some(image));
-        if let Some(build) = others.find_map(|(_, other)| other.get("build")).cloned()
-            && let Yaml::Map(keys) = &mut services[at].1
-        {
-            variables.charge_budget(format!("{build:?}").len())?;
-            keys.push(("build".to_owned(), build));
+        name
+    }
+
+    /// Reports the collisions among names that own data. A name that is added later could otherwise take over the data of another.
+    fn report_collisions(&self, notes: &mut Notes) {
+        for original in &self.collisions {
+            let label = valid_name(original);
+            notes.add(
+                Blocking,
+                original,
+                format!("it and {} would both be called {label}; rename the newer one", self.owners[&label]),
+            );
+        }
+    }
+}
+
+/// The state that the translations of all services share.
+pub(super) struct ProjectContext<'a> {
+    pub(super) name: &'a str,
+    pub(super) files: &'a dyn ProjectFiles,
+    /// The top-level keys, except `services`.
+    pub(super) definitions: &'a Yaml,
+    directory: &'a Path,
+    root: PathBuf,
+    volume_names: NameTable,
+    pub(super) secret_names: NameTable,
+    pub(super) secrets: BTreeMap<String, SecretSource>,
+    pub(super) notes: Notes,
+}
+
+impl ProjectContext<'_> {
+    /// Returns what identifies a volume or network: its `name`, or its key if it has the default name.
+    pub(super) fn identity(&self, section: &str, key: &str) -> String {
+        match self.definitions.at(section).get(key).and_then(|definition| definition.get("name")).map(Yaml::as_text) {
+            Some(name) if !name.is_empty() && name != format!("{}_{key}", self.name) => name.to_owned(),
+            _ => key.to_owned(),
+        }
+    }
+
+    /// Returns the name of a volume in the cluster, which avoids the prefix that `bind()` reserves.
+    pub(super) fn volume_name(&mut self, source: &str) -> String {
+        let source = &self.identity("volumes", source);
+        if valid_name(source).starts_with(BindUpload::VOLUME_PREFIX) {
+            return self.volume_names.get(&format!("volume/{source}"));
+        }
+        self.volume_names.get(source)
+    }
+
+    /// Converts a path of the project to one for the generated file.
+    pub(super) fn output_path(&self, path: &str) -> String {
+        let path = paths::absolute(self.directory, path);
+        paths::below(&self.root, &path).unwrap_or(path)
+    }
+}
+
+pub(super) fn translate(
+    mut project: LoadedProject,
+    directory: &Path,
+    files: &dyn ProjectFiles,
+) -> Result<ComposeConversion, ComposeError> {
+    let relations = Relations::resolve(&mut project)?;
+    charge_copies(&mut project)?;
+    report_definitions(&mut project);
+    let root = common_root(&project, directory);
+    let LoadedProject { name, services, definitions, notes, .. } = project;
+    let names_in = |section| NameTable::new(definitions.at(section).as_map().iter().map(|(name, _)| name));
+    let mut context = ProjectContext {
+        name: &name,
+        files,
+        definitions: &definitions,
+        directory,
+        root,
+        volume_names: NameTable::new(std::iter::empty()),
+        secret_names: names_in("secrets"),
+        secrets: BTreeMap::new(),
+        notes,
+    };
+    let mut service_names = NameTable::new(services.keys());
+    let mut drafts = BTreeMap::new();
+    for (compose_name, keys) in services {
+        let draft = ServiceDraft {
+            name: service_names.get(&compose_name),
+            role: relations.role(&compose_name, &mut context.notes),
+            aliases: relations.aliases.get(&compose_name).cloned().unwrap_or_default(),
+            ..ServiceDraft::default()
+        };
+        if draft.name != compose_name {
+            context.notes.add(Info, &compose_name, "renamed to a-z, 0-9 and '-'; the old name still resolves");
+        }
+        let draft = ServiceReader { project: &mut context, compose_name: &compose_name, keys, draft }.read();
+        drafts.insert(compose_name, draft);
+    }
+    let ProjectContext { root, secrets, mut notes, volume_names, .. } = context;
+    service_names.report_collisions(&mut notes);
+    volume_names.report_collisions(&mut notes);
+    if root != directory {
+        notes.add(Changed, "", format!("files outside the project are used, so paths start at {}", root.display()));
+    }
+    let mut drafts = attach_sidecars(drafts, &mut notes);
+    propagate_root_user(&mut drafts, &mut notes);
+    let node = node(&drafts);
+    let workloads = workloads(drafts, &relations, &mut notes);
+    Ok(ComposeConversion { name: valid_name(&name), root, notes, secrets, workloads, node })
+}
+
+/// Charges the budget for what the translation repeats: a definition for each use, and a service for each of its hooks.
+fn charge_copies(project: &mut LoadedProject) -> Result<(), ComposeError> {
+    for keys in project.services.values() {
+        for section in ["volumes", "secrets", "configs"] {
+            let definitions = project.definitions.at(section);
+            for item in keys.at(section).as_list() {
+                project.budget.charge(definitions.as_map().len())?;
+                project.budget.charge_tree(definitions.get(item.at("source").as_text()).unwrap_or(item))?;
+            }
+        }
+        for _ in keys.at("pre_start").as_list() {
+            project.budget.charge_tree(keys)?;
         }
     }
     Ok(())
 }
 
-fn report_top_level(mut root: Yaml, notes: &mut Vec<String>) {
-    root.take("version");
-    for (section, read) in [("volumes", &[][..]), ("secrets", &["file"]), ("configs", &["file", "content"])] {
-        let Yaml::Map(definitions) = root.take(section) else { continue };
-        for (name, definition) in definitions {
-            let unread = definition.unread("").into_iter().filter(|key| !read.contains(&key.as_str()));
-            notes.extend(unread.map(|key| unsupported_note(&format!("{section}.{}.{key}", one_line(&name)))));
+/// Reports the top-level keys that have no counterpart. Like Compose, it ignores definitions that no active service uses.
+fn report_definitions(project: &mut LoadedProject) {
+    let mut rest = project.definitions.clone();
+    rest.take("version");
+    rest.take("name");
+    for (section, table, translated) in [
+        ("networks", keys::NETWORK, &["name"][..]),
+        ("volumes", keys::STORAGE, &["name"]),
+        ("secrets", keys::STORAGE, &["name", "file", "environment", "content", "external"]),
+        ("configs", keys::STORAGE, &["name", "file", "environment", "content", "external"]),
+    ] {
+        let mut used = BTreeSet::from(["default"]);
+        for references in project.services.values().map(|keys| keys.at(section)) {
+            used.extend(references.as_list().iter().map(|item| item.at("source").as_text()));
+            used.extend(references.as_map().iter().map(|(name, _)| name.as_str()));
+        }
+        for (name, mut definition) in rest.take(section).entries() {
+            if !used.contains(name.as_str()) {
+                continue;
+            }
+            if section == "volumes" && VolumeBacking::of(&definition).is_some() {
+                definition.take("driver_opts");
+            }
+            for key in translated {
+                definition.take(key);
+            }
+            keys::report(&[table], "", &definition, &format!("{section}.{name}"), &mut project.notes);
         }
     }
-    notes.extend(root.unread("").iter().map(|key| unsupported_note(key)));
+    keys::report(&[keys::TOP_LEVEL], "", &rest, "", &mut project.notes);
 }
 
-/// Resolves cross-service settings: ports, startup order and shared volumes. Returns the names of the jobs.
-fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
-    let names: BTreeMap<_, _> = drafts.iter().map(|draft| (draft.compose_name.clone(), draft.name.clone())).collect();
-    let awaited = |wanted: &str| -> BTreeSet<String> {
-        let all = drafts.iter().flat_map(|draft| &draft.dependencies);
-        all.filter(|(_, condition)| condition == wanted).filter_map(|(name, _)| names.get(name).cloned()).collect()
-    };
-    let jobs = awaited("service_completed_successfully");
-    let healthy = awaited("service_healthy");
-    let references = references(drafts);
-    let mut users = BTreeMap::<String, Vec<String>>::new();
-    for draft in drafts {
-        if draft.name != draft.compose_name {
-            let old = one_line(&draft.compose_name);
-            draft.notes.push(format!("renamed from {old}; update that name wherever it is used as a hostname"));
-        }
-        if !jobs.contains(&draft.name) || !draft.ports.is_empty() {
-            draft.declare_ports(references.get(&draft.compose_name));
-        }
-        if healthy.contains(&draft.name) && draft.service_only.iter().all(|(key, _)| *key != "health") {
-            draft.notes.push(
-                "other services wait for it to be healthy, but the image's HEALTHCHECK is not used; add health"
-                    .to_owned(),
-            );
-        }
-        let mut after = Vec::new();
-        for (dependency, _) in &draft.dependencies {
-            match names.get(dependency) {
-                Some(name) if jobs.contains(name) => after.push(format!("job({})", quote(name))),
-                Some(name) => after.push(quote(name)),
-                None => draft.notes.push(format!("depends_on {dependency} is skipped: service not found")),
+/// Returns the innermost directory that contains the project, its builds and its relative mounts. Starlark paths cannot leave it.
+fn common_root(project: &LoadedProject, directory: &Path) -> PathBuf {
+    let mut used = Vec::new();
+    for keys in project.services.values() {
+        let context = keys.at("build.context").as_text();
+        used.extend([context.to_owned(), paths::join(&paths::clean(context), keys.at("build.dockerfile").as_text())]);
+        for (section, field) in [("volumes", "driver_opts.device"), ("configs", "file")] {
+            for source in keys.at(section).as_list().iter().map(|item| item.at("source").as_text()) {
+                let path =
+                    project.definitions.at(section).get(source).map_or(source, |found| found.at(field).as_text());
+                if !paths::is_host_path(path) {
+                    used.push(path.to_owned());
+                }
             }
         }
-        draft.arguments.group("after", "[", &after, "]");
-        draft.storage.iter().for_each(|source| users.entry(one_line(source)).or_default().push(draft.name.clone()));
     }
-    for (source, users) in users.iter().filter(|(_, users)| users.len() > 1) {
-        let users = users.join(", ");
-        notes.push(format!(
-            "{source} is no longer shared: {users} each get their own; use nfs(shared = True) to share it"
-        ));
-    }
-    jobs
+    let used: Vec<PathBuf> = used.iter().map(|path| paths::absolute(directory, path).into()).collect();
+    directory.ancestors().find(|root| used.iter().all(|path| path.starts_with(root))).unwrap_or(directory).to_owned()
 }
 
-/// Generates the nodes. Each can fit all replicas, so that only ports constrain placement.
-fn machines(drafts: &[ServiceDraft], notes: &mut Vec<String>) -> String {
-    if drafts.iter().any(|draft| draft.memory.is_none()) {
-        notes.push(format!("memory is a hard limit; services without one in the Compose file get {DEFAULT_MEMORY}MiB"));
-    }
-    let total =
-        |amount: fn(&ServiceDraft) -> u64| drafts.iter().map(|one| amount(one) * one.replicas.max(1)).sum::<u64>();
-    let cores = total(|draft| draft.millicores).div_ceil(1_000);
-    let memory = total(|draft| draft.memory.unwrap_or(DEFAULT_MEMORY)).div_ceil(1_024);
-    let size = format!("cpu = {cores}, memory = \"{memory}GiB\"");
-    match nodes_needed(drafts) {
-        1 => format!("node(\"main\", {size})"),
-        count => format!(
-            "# Replicas with the same fixed port need different nodes.\npool(\"main\", count = {count}, {size})"
-        ),
-    }
-}
-
-/// Generates the `service()` or `job()` call.
-fn call(draft: &mut ServiceDraft, jobs: &BTreeSet<String>) -> String {
-    let is_job = jobs.contains(&draft.name);
-    let mut arguments = vec![format!("run = {}", enclose("container(", &draft.container.0, ")"))];
-    arguments.append(&mut draft.arguments.0);
-    for (key, value) in &draft.service_only {
-        match *key {
-            "restart" if is_job && *value == quote("never") => arguments.push("retries = 0".to_owned()),
-            _ if is_job => draft.notes.push(format!("{key} is skipped: it does not apply to jobs")),
-            "replicas" | "daemon" => arguments.insert(1, format!("{key} = {value}")),
-            _ => arguments.push(format!("{key} = {value}")),
+/// Moves each sidecar into the service that it joins.
+fn attach_sidecars(mut drafts: BTreeMap<String, ServiceDraft>, notes: &mut Notes) -> BTreeMap<String, ServiceDraft> {
+    let names: Vec<String> = drafts.keys().cloned().collect();
+    for name in names {
+        let Role::Sidecar(host) = drafts[&name].role.clone() else { continue };
+        let Some((sidecar, host)) = drafts.remove(&name).zip(drafts.get_mut(&host)) else { continue };
+        host.sidecars.push(sidecar.task());
+        host.volumes.extend(sidecar.volumes);
+        host.capabilities.extend(sidecar.capabilities);
+        host.needs_root |= sidecar.needs_root;
+        for (source, is_written) in sidecar.storage {
+            *host.storage.entry(source).or_default() |= is_written;
+        }
+        for (path, file) in sidecar.files {
+            if *host.files.entry(path.clone()).or_insert_with(|| file.clone()) != file {
+                notes.add(Blocking, &name, format!("{path} must be the same file as in {}", host.name));
+            }
         }
     }
-    format!("{}({},\n{})\n", if is_job { "job" } else { "service" }, quote(&draft.name), indented(&arguments))
+    drafts
+}
+
+/// Extends `user = "root"` to the services that share writable storage with one that needs it: a volume has one host user.
+fn propagate_root_user(drafts: &mut BTreeMap<String, ServiceDraft>, notes: &mut Notes) {
+    let storage = drafts.values().flat_map(|draft| &draft.storage);
+    let written: BTreeSet<String> =
+        storage.filter(|(_, is_written)| **is_written).map(|(key, _)| key.clone()).collect();
+    let mut pending: Vec<String> = drafts.keys().filter(|name| drafts[*name].needs_root).cloned().collect();
+    while let Some(name) = pending.pop() {
+        notes.add(
+            Changed,
+            &name,
+            "starts only on an agent with --allow-user root: it mounts host paths or devices, or shares a volume with such a service",
+        );
+        let shared: Vec<&String> = drafts[&name].storage.keys().filter_map(|key| written.get(key)).collect();
+        for (other, draft) in drafts.iter_mut() {
+            if !draft.needs_root && shared.iter().any(|key| draft.storage.contains_key(*key)) {
+                draft.needs_root = true;
+                pending.push(other.clone());
+            }
+        }
+    }
+}
+
+fn node(drafts: &BTreeMap<String, ServiceDraft>) -> String {
+    let total = |amount: fn(&ServiceDraft) -> u64| drafts.values().map(|one| amount(one) * one.replicas).sum::<u64>();
+    let cores = total(|draft| draft.millicores) / 1_000 + 1;
+    let memory = total(|draft| draft.memory) / 1_024 + 1;
+    format!("node(\"main\", cpu = {cores}, memory = \"{memory}GiB\")\n")
+}
+
+fn workloads(drafts: BTreeMap<String, ServiceDraft>, relations: &Relations, notes: &mut Notes) -> String {
+    let mut text = String::new();
+    let rules = allow_rules(&drafts, notes);
+    let mut references = BTreeMap::new();
+    for (name, draft) in &drafts {
+        let literal = quote(&draft.name);
+        references.insert(name.clone(), if draft.role == Role::Job { format!("job({literal})") } else { literal });
+    }
+    for (name, draft) in drafts {
+        let after: Vec<_> = relations.after(&name, notes).into_iter().map(|other| references[other].clone()).collect();
+        text.push('\n');
+        text += &draft.into_call(&after);
+    }
+    text + &rules
 }

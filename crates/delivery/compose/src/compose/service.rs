@@ -1,311 +1,196 @@
-//! Reads one service of a Compose file.
+//! The state of the translation of one service. The sibling modules add a method for each group of keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::ports::PortMapping;
-use super::variables::{ComposeVariables, assignments, name_length};
-use super::{ComposeError, ProjectFiles};
-use crate::starlark::{SourceList, enclose, one_line, quote};
+use super::keys;
+use super::project::ProjectContext;
+use super::units::boolean;
+use crate::notes::Severity;
+use crate::starlark::{SourceList, enclose, indented, quote};
 use crate::yaml::Yaml;
 
-/// The maximum number of items of one list or map of a service.
-const MAX_ITEMS: usize = 500;
+/// The construct that a Compose service becomes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Role {
+    #[default]
+    Service,
+    /// Another service waits for it to complete.
+    Job,
+    /// It joins the network of the service with this Compose name.
+    Sidecar(String),
+}
 
-/// A service being converted. Lists hold Starlark source.
+/// A translated service. Lists of arguments and the values of `volumes` and `files` are Starlark source.
 #[derive(Default)]
-pub(crate) struct ServiceDraft {
-    pub(crate) compose_name: String,
-    pub(crate) name: String,
-    pub(crate) image: String,
-    /// The directory of the project that its build copies into the image as a whole.
-    pub(crate) copied_directory: Option<String>,
+pub(super) struct ServiceDraft {
+    /// The name in the cluster.
+    pub(super) name: String,
+    pub(super) role: Role,
     /// The arguments of `container()`.
-    pub(crate) container: SourceList,
-    /// The arguments of `service()` or `job()`.
-    pub(crate) arguments: SourceList,
-    /// The arguments that only `service()` has, by name.
-    pub(crate) service_only: Vec<(&'static str, String)>,
-    pub(crate) ports: Vec<PortMapping>,
-    /// The number of leading `ports` that the Compose file publishes.
-    pub(crate) published_ports: usize,
-    /// The services that it waits for, each with its condition.
-    pub(crate) dependencies: Vec<(String, String)>,
-    /// Strings that may mention other services: variables, commands and file contents.
-    pub(crate) texts: Vec<String>,
-    /// The volumes and writable directories that other services might share.
-    pub(crate) storage: BTreeSet<String>,
-    pub(crate) replicas: u64,
-    pub(crate) millicores: u64,
-    /// The memory in MiB, if the file gives it.
-    pub(crate) memory: Option<u64>,
-    pub(crate) host_network: bool,
-    pub(crate) notes: Vec<String>,
+    pub(super) container: SourceList,
+    /// The arguments of `service()`, `job()` or `task()` that do not depend on other services.
+    pub(super) arguments: SourceList,
+    /// The arguments of `process()`, except the capabilities.
+    pub(super) process: SourceList,
+    /// The capabilities that the node must allow.
+    pub(super) capabilities: BTreeSet<String>,
+    pub(super) sidecars: Vec<String>,
+    /// The volumes by name.
+    pub(super) volumes: BTreeMap<String, String>,
+    /// The files by path.
+    pub(super) files: BTreeMap<String, String>,
+    /// The named volumes and bound paths, each with true if it is written to or is a volume.
+    pub(super) storage: BTreeMap<String, bool>,
+    pub(super) needs_root: bool,
+    pub(super) networks: BTreeSet<String>,
+    pub(super) host_network: bool,
+    pub(super) aliases: BTreeSet<String>,
+    pub(super) replicas: u64,
+    /// The CPU request of each replica.
+    pub(super) millicores: u64,
+    /// The memory request of each replica, in MiB.
+    pub(super) memory: u64,
 }
 
-/// The parser state for one service.
-pub(crate) struct ServiceReader<'a> {
-    pub(crate) files: &'a dyn ProjectFiles,
-    pub(crate) variables: &'a mut ComposeVariables,
-    /// The top level of the Compose file.
-    pub(crate) root: &'a Yaml,
-    /// The keys of the service that have not been read yet.
-    pub(crate) keys: Yaml,
-    pub(crate) draft: ServiceDraft,
+impl ServiceDraft {
+    /// Writes the `service()` or `job()` call. `after` is Starlark source.
+    pub(super) fn into_call(mut self, after: &[String]) -> String {
+        self.container.group("sidecars", "[", &self.sidecars, "]");
+        let mut arguments = SourceList::default();
+        arguments.set("run", enclose("container(", &self.container.0, ")"));
+        arguments.0.append(&mut self.arguments.0);
+        self.process.group("capabilities", "[", &quoted(&self.capabilities), "]");
+        arguments.group("process", "process(", &self.process.0, ")");
+        if self.needs_root {
+            arguments.set("user", quote("root"));
+        }
+        let volumes: Vec<_> = self.volumes.iter().map(|(name, volume)| format!("{}: {volume}", quote(name))).collect();
+        arguments.group("volumes", "{", &volumes, "}");
+        arguments.group("files", "[", &Vec::from_iter(self.files.into_values()), "]");
+        arguments.group("after", "[", after, "]");
+        if self.role == Role::Service {
+            self.aliases.remove(&self.name);
+            arguments.group("aliases", "[", &quoted(&self.aliases), "]");
+            arguments.set("route_unready", "True");
+        }
+        let function = if self.role == Role::Job { "job" } else { "service" };
+        format!("{function}({},\n{})\n", quote(&self.name), indented(&arguments.0))
+    }
+
+    /// Writes the `task()` call of a sidecar or an init step.
+    pub(super) fn task(&self) -> String {
+        let head = [quote(&self.name), enclose("container(", &self.container.0, ")")];
+        enclose("task(", &[&head[..], &self.arguments.0].concat(), ")")
+    }
 }
 
-impl ServiceReader<'_> {
-    /// Reads all keys. Returns `None` if the service has nothing to run.
-    pub(crate) fn read(mut self) -> Result<Option<ServiceDraft>, ComposeError> {
-        let Some(image) = self.image() else { return Ok(None) };
-        self.draft.container.0.push(image);
-        self.commands();
-        self.scale();
-        self.environment()?;
-        self.ports();
-        self.mounts()?;
-        self.process();
-        self.health();
-        self.lifecycle();
-        for (name, mut options) in self.pairs("depends_on") {
-            let condition = self.text(options.take("condition"), "depends_on").unwrap_or_default();
-            self.report_unread(&options, "depends_on.");
-            self.draft.dependencies.push((name, condition));
+/// Writes a string literal for each item.
+pub(super) fn quoted<'a>(items: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    items.into_iter().map(|item| quote(item)).collect()
+}
+
+/// Writes a string literal for a place where Icefield would expand `$NAME`.
+pub(super) fn verbatim(text: &str) -> String {
+    quote(&text.replace('$', "$$"))
+}
+
+pub(super) struct ServiceReader<'a, 'p> {
+    pub(super) project: &'a mut ProjectContext<'p>,
+    pub(super) compose_name: &'a str,
+    /// The keys that have not been read yet.
+    pub(super) keys: Yaml,
+    pub(super) draft: ServiceDraft,
+}
+
+impl ServiceReader<'_, '_> {
+    pub(super) fn read(mut self) -> ServiceDraft {
+        let original = self.keys.clone();
+        self.container();
+        self.mounts();
+        // All ports are reachable within the project, declared or not.
+        self.keys.take("expose");
+        if !self.is_sidecar() {
+            self.scale();
+            self.networks();
+            self.ports(original.at("environment"));
+            self.replica_options();
+            self.init_steps(&original);
+            self.resources();
+            self.lifecycle();
         }
         let rest = std::mem::take(&mut self.keys);
-        self.report_unread(&rest, "");
-        Ok(Some(self.draft))
+        self.report_unread("", &rest);
+        self.draft
     }
 
-    pub(crate) fn note(&mut self, message: impl AsRef<str>) {
-        self.draft.notes.push(one_line(message.as_ref()));
+    pub(super) fn is_sidecar(&self) -> bool {
+        matches!(self.draft.role, Role::Sidecar(_))
     }
 
-    pub(crate) fn report_unread(&mut self, rest: &Yaml, prefix: &str) {
-        for key in rest.unread("") {
-            self.note(unsupported_note(format!("{prefix}{key}").trim_end_matches('.')));
-        }
+    pub(super) fn note(&mut self, severity: Severity, message: impl AsRef<str>) {
+        self.project.notes.add(severity, self.compose_name, message);
     }
 
-    /// Returns a scalar with placeholders for its variables. Adds a note for a non-scalar.
-    pub(crate) fn marked(&mut self, value: Yaml, key: &str) -> Option<String> {
+    pub(super) fn report_unread(&mut self, path: &str, rest: &Yaml) {
+        let own: &keys::KeyTable = match self.draft.role {
+            Role::Service => &[],
+            Role::Job => keys::JOB,
+            Role::Sidecar(_) => keys::SIDECAR,
+        };
+        keys::report(&[own, keys::SERVICE], path, rest, self.compose_name, &mut self.project.notes);
+    }
+
+    /// Returns the text of a scalar. A list or a map gets a note.
+    pub(super) fn scalar(&mut self, key: &str, value: Yaml) -> Option<String> {
         match value {
             Yaml::Text(text) => return Some(text),
             Yaml::Null => {}
-            _ => self.note(format!("{key} is skipped: expected a string, found a list or a map")),
+            _ => self.note(Severity::Blocking, format!("{key}: expected a string, found a list or a map")),
         }
         None
     }
 
-    /// Returns a scalar with its variables interpolated.
-    pub(crate) fn text(&mut self, value: Yaml, key: &str) -> Option<String> {
-        self.marked(value, key).map(|marked| self.variables.inline_values(&marked))
+    /// Takes a scalar key. As in Compose, an empty string counts as absent.
+    pub(super) fn text(&mut self, key: &str) -> Option<String> {
+        let value = self.keys.take(key);
+        self.scalar(key, value).filter(|text| !text.is_empty())
     }
 
-    /// Takes a scalar key of the service and parses it. A value that `parse` rejects gets a note.
-    pub(crate) fn setting<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
-        let value = self.keys.take(key);
-        let text = self.text(value, key)?;
+    /// Takes a scalar key and parses it. A value that `parse` rejects gets a note.
+    pub(super) fn setting<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+        let text = self.text(key)?;
         let parsed = parse(&text);
         if parsed.is_none() {
-            self.note(unsupported_note(&format!("{key}: {text}")));
+            self.note(Severity::Blocking, format!("{key} has an invalid or unsupported value: {text}"));
         }
         parsed
     }
 
-    pub(crate) fn flag(&mut self, key: &str) -> bool {
-        self.setting(key, |text| text.parse().ok()).unwrap_or(false)
+    pub(super) fn flag(&mut self, key: &str) -> bool {
+        self.setting(key, boolean).unwrap_or(false)
     }
 
-    fn limited<T>(&mut self, mut items: Vec<T>, key: &str) -> Vec<T> {
-        if items.len() > MAX_ITEMS {
-            self.note(format!("{key} is truncated to its first {MAX_ITEMS} items"));
-            items.truncate(MAX_ITEMS);
+    pub(super) fn texts(&mut self, key: &str) -> Vec<String> {
+        self.keys.take(key).items().into_iter().filter_map(|item| self.scalar(key, item)).collect()
+    }
+
+    /// Takes a map, sorted so that the order in the file does not matter.
+    pub(super) fn map(&mut self, key: &str) -> BTreeMap<String, Yaml> {
+        let value = self.keys.take(key);
+        if !matches!(value, Yaml::Map(_)) {
+            self.report_unread(key, &value);
         }
-        items
+        value.entries().into_iter().collect()
     }
 
-    pub(crate) fn list(&mut self, key: &str) -> Vec<Yaml> {
-        let items = self.keys.take(key).items();
-        self.limited(items, key)
-    }
-
-    pub(crate) fn texts(&mut self, key: &str) -> Vec<String> {
-        self.list(key).into_iter().filter_map(|item| self.text(item, key)).collect()
-    }
-
-    /// Takes a key that is a map, or a list of `NAME=value` and `NAME`.
-    pub(crate) fn pairs(&mut self, key: &str) -> Vec<(String, Yaml)> {
-        let mut pairs = Vec::new();
-        for item in self.list(key) {
-            if let Yaml::Map(entries) = item {
-                pairs.extend(entries);
-            } else if let Some(text) = self.marked(item, key) {
-                pairs.push(match text.split_once('=') {
-                    Some((name, value)) => (self.variables.inline_values(name), Yaml::Text(value.to_owned())),
-                    None => (self.variables.inline_values(&text), Yaml::Null),
-                });
-            }
-        }
-        self.limited(pairs, key)
-    }
-
-    /// Takes variables with their marked values. A name without a value takes that of the Compose variable.
-    fn assigned(&mut self, key: &str) -> Vec<(String, String)> {
-        let mut found = Vec::new();
-        for (name, value) in self.pairs(key) {
-            let inherited = match value {
-                Yaml::Null => self.variables.insert_placeholders(&format!("${{{name}}}"), 0).ok(),
-                value => {
-                    found.extend(self.marked(value, key).map(|value| (name, value)));
-                    continue;
-                }
-            };
-            match inherited.filter(|marked| !self.variables.current(marked).is_empty()) {
-                Some(marked) => found.push((name, marked)),
-                None => self.note(format!("{name} of {key} is skipped: it has no value here or in .env")),
-            }
-        }
-        found
-    }
-
-    /// Formats variables as dictionary entries. For duplicate names, the last value wins.
-    fn dictionary(&mut self, pairs: &[(String, String)], dollar: &str) -> Vec<String> {
+    /// Takes a map of scalars, and returns those that have a value as entries of a dictionary.
+    pub(super) fn dictionary(&mut self, key: &str, literal: fn(&str) -> String) -> Vec<String> {
         let mut entries = SourceList::default();
-        let mut seen = BTreeSet::new();
-        for (name, value) in pairs.iter().rev().filter(|(name, _)| seen.insert(name)) {
-            if name.is_empty() || name_length(name) != name.len() {
-                self.note(format!("variable {name} is skipped: names may contain only letters, digits and _"));
-            } else {
-                entries.entry(name, self.variables.expression(value, dollar));
+        for (name, value) in self.map(key) {
+            if let Some(text) = self.scalar(key, value) {
+                entries.entry(&name, literal(&text));
             }
         }
-        entries.0.reverse();
         entries.0
     }
-
-    fn image(&mut self) -> Option<String> {
-        let image = self.keys.take("image");
-        let image = self.marked(image, "image");
-        self.draft.image = self.variables.current(image.as_deref().unwrap_or_default());
-        let context = match self.keys.get("build") {
-            None => return image.map(|image| self.variables.expression(&image, "$")),
-            Some(Yaml::Map(_)) => self.keys.take("build.context"),
-            Some(_) => self.keys.take("build"),
-        };
-        let context = self.text(context, "build").unwrap_or_else(|| ".".to_owned());
-        let Some(context) = project_path(&context).filter(|path| !path.contains(':')) else {
-            self.note(format!("build is skipped: {context} is outside the Compose file's directory"));
-            return image.map(|image| self.variables.expression(&image, "$"));
-        };
-        if image.is_some() {
-            self.note(format!("the built image is not tagged {}", self.draft.image));
-        }
-        let mut build = SourceList(vec![quote(&context)]);
-        let file = self.setting("build.dockerfile", |file| project_path(&format!("{context}/{file}")));
-        file.iter().for_each(|file| build.set("file", quote(file)));
-        let instructions = self.files.read(&file.unwrap_or_else(|| format!("{context}/Dockerfile")));
-        self.draft.copied_directory = instructions.is_some_and(|text| copies_context(&text)).then_some(context);
-        if let Some(target) = self.setting("build.target", |target| Some(quote(target))) {
-            build.set("target", target);
-        }
-        let arguments = self.assigned("build.args");
-        build.group("args", "{", &self.dictionary(&arguments, "$"), "}");
-        let rest = self.keys.take("build");
-        self.report_unread(&rest, "build.");
-        Some(enclose("dockerfile(", &build.0, ")"))
-    }
-
-    /// Converts command arguments with placeholders to Starlark expressions.
-    pub(crate) fn words(&mut self, words: &[String]) -> Vec<String> {
-        self.draft.texts.push(self.variables.current(&words.join(" ")));
-        words.iter().map(|word| self.variables.expression(word, "$$")).collect()
-    }
-
-    fn commands(&mut self) {
-        for key in ["entrypoint", "command"] {
-            let words = match self.keys.take(key) {
-                Yaml::Null => continue,
-                Yaml::Text(line) if self.variables.expands_to_single_words(&line) => shlex::split(&line),
-                Yaml::Text(line) => shlex::split(&self.variables.inline_values(&line)),
-                list => list.items().into_iter().map(|word| self.marked(word, key)).collect(),
-            };
-            let Some(words) = words else {
-                self.note(format!("{key} is skipped: cannot split it into shell words"));
-                continue;
-            };
-            let words = self.words(&words);
-            self.draft.container.set(key, enclose("[", &words, "]"));
-        }
-    }
-
-    fn environment(&mut self) -> Result<(), ComposeError> {
-        let mut pairs = Vec::new();
-        for mut item in self.list("env_file") {
-            let path = if matches!(item, Yaml::Map(_)) { item.take("path") } else { std::mem::take(&mut item) };
-            item.take("required");
-            self.report_unread(&item, "env_file.");
-            let Some(path) = self.text(path, "env_file") else { continue };
-            let Some(text) = project_path(&path).and_then(|path| self.files.read(&path)) else {
-                self.note(format!("env_file {path} is skipped: cannot read it in the Compose file's directory"));
-                continue;
-            };
-            self.variables.charge_budget(text.len())?;
-            self.note(format!("the values of {path} are copied into env; use secret() for those that are secret"));
-            for (name, value) in self.limited(assignments(&text), &path) {
-                pairs.push((name, self.variables.insert_placeholders(&value, 0)?));
-            }
-        }
-        pairs = self.limited(pairs, "env_file");
-        pairs.extend(self.assigned("environment"));
-        for (name, value) in &pairs {
-            // DB_HOST=db and DB_PORT=5433 together name a port of another service.
-            let port_name = name.strip_suffix("HOST").map(|prefix| format!("{prefix}PORT"));
-            let port = pairs.iter().rfind(|(other, _)| Some(other) == port_name.as_ref());
-            let text = port.map_or_else(|| value.clone(), |(_, port)| format!("{value}:{port}"));
-            let text = self.variables.current(&text);
-            self.variables.charge_budget(text.len())?;
-            self.draft.texts.push(text);
-        }
-        let entries = self.dictionary(&pairs, "$$");
-        self.draft.arguments.group("env", "{", &entries, "}");
-        Ok(())
-    }
-}
-
-/// True if a Dockerfile has an instruction like `COPY . /app`.
-fn copies_context(instructions: &str) -> bool {
-    instructions.lines().any(|line| {
-        let mut words = line.split_whitespace().filter(|word| !word.starts_with("--") || word.starts_with("--from"));
-        words.next().is_some_and(|word| word.eq_ignore_ascii_case("COPY") || word.eq_ignore_ascii_case("ADD"))
-            && matches!(words.next(), Some("." | "./"))
-    })
-}
-
-/// Returns the note for a key that has no counterpart, with the consequence if there is a common one.
-pub(crate) fn unsupported_note(key: &str) -> String {
-    let consequence = match key {
-        "networks" => "; all services can reach each other's declared ports",
-        "container_name" | "hostname" | "links" => "; others reach a service only by its own name",
-        "logging" => "; see `icefield logs` and log_sink()",
-        "extends" | "include" => "; import the output of `docker compose config` instead",
-        "cpus" | "deploy.resources.limits.cpus" => "; cpu is a reservation, not a limit",
-        _ => "",
-    };
-    format!("{key} is not converted{consequence}")
-}
-
-/// Normalizes a relative path; `None` if it escapes the project directory. The directory itself is `.`.
-pub(crate) fn project_path(path: &str) -> Option<String> {
-    if path.starts_with(['/', '~']) {
-        return None;
-    }
-    let mut parts = Vec::new();
-    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
-        if part == ".." {
-            parts.pop()?;
-        } else {
-            parts.push(part);
-        }
-    }
-    Some(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }

@@ -25,7 +25,7 @@ let
       localAddress = "10.234.${toString number}.2";
       forwardPorts = lib.mapAttrsToList (port: hostPort: {
         inherit hostPort;
-        containerPort = service.publish.${port} or hostPort;
+        containerPort = service.innerPorts.${port} or hostPort;
         protocol = if builtins.elem port service.udpPorts then "udp" else "tcp";
       }) replica.ports;
       extraFlags = map (volume: "--bind=${volume}:${volume}:idmap") replica.volumes;
@@ -63,7 +63,7 @@ let
       unitConfig.RequiresMountsFor = lib.mkForce (replica.volumes ++ [ (rootOf name) ]);
       serviceConfig = {
         CPUWeight = lib.max 1 (lib.min 10000 (service.cpu / 10));
-        MemoryMax = service.memory;
+        MemoryMax = service.memoryMax;
         TimeoutStopSec = service.stopTimeout;
       };
     };

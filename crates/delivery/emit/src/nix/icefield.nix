@@ -73,7 +73,12 @@ let
         };
         memory = mkOption {
           type = types.ints.positive;
-          description = "The memory limit of one replica, in bytes.";
+          description = "The memory reserved for one replica, in bytes.";
+        };
+        memoryMax = mkOption {
+          type = types.either types.ints.positive types.str;
+          default = config.memory;
+          description = "The memory limit of one replica, as for systemd's MemoryMax=.";
         };
         user = mkOption {
           type = types.nullOr types.str;
@@ -173,10 +178,10 @@ let
           default = [ ];
           description = "The modules of the guest, for the kinds microvm and nixos.";
         };
-        publish = mkOption {
+        innerPorts = mkOption {
           type = types.attrsOf types.port;
           default = { };
-          description = "The numbers that ports have inside, by name, for the kind nixos.";
+          description = "The numbers that ports have inside, by name, where they may differ from those on the node.";
         };
         uses = mkOption {
           type = types.attrsOf types.path;
@@ -216,6 +221,11 @@ let
       pause = mkOption {
         type = types.str;
         description = "The initial restart backoff.";
+      };
+      condition = mkOption {
+        type = types.str;
+        default = "always";
+        description = "The exits that cause a restart, as for systemd's Restart=.";
       };
       maxPause = mkOption {
         type = types.str;
@@ -287,7 +297,7 @@ let
             let
               ports = map (port: {
                 name = "PORT_" + inCapitals port;
-                value = toString (config.ports // service.publish).${port};
+                value = toString (config.ports // service.innerPorts).${port};
               }) (builtins.attrNames config.ports);
               volumes = map (volume: {
                 name = "VOLUME_" + inCapitals volume;
@@ -303,7 +313,10 @@ let
               secrets = map (file (path: "${credentialsDirectory service name}/${credentialName path}")) (
                 builtins.attrNames service.secretFiles
               );
-              given = service.discoveryEnvironment // builtins.listToAttrs (ports ++ volumes ++ files ++ secrets) // {
+              ip = lib.optionalAttrs (builtins.elem service.kind [ "container" "microvm" "nixos" ]) {
+                ICEFIELD_IP = cfg.address;
+              };
+              given = service.discoveryEnvironment // ip // builtins.listToAttrs (ports ++ volumes ++ files ++ secrets) // {
                 ICEFIELD_CLUSTER = cfg.cluster;
                 # The same program runs in any namespace.
                 ICEFIELD_SERVICE = lib.removePrefix "${toString service.namespace}." service.name;
@@ -458,6 +471,7 @@ let
         else
           {
             pause = "1s";
+            condition = "always";
             maxPause = "30s";
             attempts = null;
           };
@@ -504,7 +518,7 @@ let
           ExecStart = commandLine (argv service index replica);
           TimeoutStopSec = service.stopTimeout;
           CPUWeight = lib.max 1 (lib.min 10000 (service.cpu / 10));
-          MemoryMax = service.memory;
+          MemoryMax = service.memoryMax;
         }
         // (
           if isJob then
@@ -517,7 +531,7 @@ let
           else
             {
               Type = "exec";
-              Restart = if restart.attempts == 0 then "no" else "always";
+              Restart = if restart.attempts == 0 then "no" else restart.condition;
               RestartSec = restart.pause;
               RestartSteps = 5;
               RestartMaxDelaySec = restart.maxPause;

@@ -33,7 +33,7 @@ let
         name = "icefield/endpoints/${used}.json";
         value.source = file;
       }) service.uses;
-      networking.firewall.allowedTCPPorts = builtins.attrValues replica.ports;
+      networking.firewall.allowedTCPPorts = builtins.attrValues (replica.ports // service.innerPorts);
       system.stateVersion = lib.mkDefault config.system.stateVersion;
 
       microvm = {
@@ -54,11 +54,10 @@ let
           source = directory;
           mountPoint = directory;
         }) replica.volumes;
-        # A port of the guest is the same port of the node.
-        forwardPorts = map (port: {
+        forwardPorts = lib.mapAttrsToList (name: port: {
           host.port = port;
-          guest.port = port;
-        }) (builtins.attrValues replica.ports);
+          guest.port = service.innerPorts.${name} or port;
+        }) replica.ports;
       };
     };
   };

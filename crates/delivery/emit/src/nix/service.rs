@@ -9,9 +9,9 @@ use super::{header_comment, modules, text};
 use crate::EmitError;
 use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
-use crate::limits::{kill_mode, restart_interval, stop_timeout};
+use crate::limits::{kill_mode, memory_max, restart_interval, stop_timeout};
 use crate::package::Package;
-use crate::{exec_context, files, sandbox, secrets};
+use crate::{exec_context, files, network, sandbox, secrets};
 
 pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Inputs<'_>) -> Result<String, EmitError> {
     let unit = service.unit;
@@ -35,6 +35,9 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     let _ = writeln!(out, "    kind = \"{}\";", unit.run.kind());
     let _ = writeln!(out, "    cpu = {}; # millicores", unit.cpu.millis());
     let _ = writeln!(out, "    memory = {}; # {}", unit.memory.get(), unit.memory);
+    if unit.memory_limit.is_some() {
+        let _ = writeln!(out, "    memoryMax = \"{}\";", memory_max(unit));
+    }
     if let Some(user) = &unit.user {
         let _ = writeln!(out, "    user = \"{user}\";");
     }
@@ -98,13 +101,11 @@ fn sandbox_options(out: &mut String, service: &ServiceRevision<'_>) {
             }
         }
         Run::Microvm(machine) => list(out, 4, "guest", module_paths(service, &machine.modules)),
-        Run::Nixos(system) => {
-            list(out, 4, "guest", module_paths(service, &system.modules));
-            for (port, number) in &system.publish {
-                let _ = writeln!(out, "    publish.\"{port}\" = {number};");
-            }
-        }
+        Run::Nixos(system) => list(out, 4, "guest", module_paths(service, &system.modules)),
         _ => {}
+    }
+    for (port, number) in network::inner_ports(unit) {
+        let _ = writeln!(out, "    innerPorts.\"{port}\" = {number};");
     }
 }
 
@@ -171,6 +172,9 @@ fn restart(out: &mut String, policy: &RestartPolicy) {
     }
     out.push_str("    restart = {\n");
     let _ = writeln!(out, "      pause = \"{}\";\n      maxPause = \"{}\";", policy.backoff, policy.max_backoff);
+    if policy.only_on_failure {
+        out.push_str("      condition = \"on-failure\";\n");
+    }
     if let Some(attempts) = policy.attempts {
         let interval = restart_interval(policy, attempts);
         let _ = writeln!(out, "      attempts = {attempts};\n      interval = \"{interval}\";");
@@ -192,7 +196,7 @@ fn discovery(out: &mut String, cluster: &Name, service: &ServiceRevision<'_>) {
         let _ = writeln!(out, " = ../endpoints/{file};");
     }
     out.push_str("    };\n    discoveryEnvironment = {\n");
-    for (variable, value) in unit.discovery_variables(cluster.as_str(), &service.uses) {
+    for (variable, value) in service.wired.discovery_variables(cluster.as_str(), &service.uses) {
         out.push_str("      ");
         text::attribute(out, &variable);
         out.push_str(" = ");

@@ -27,5 +27,6 @@ pub(super) fn restart_delay(out: &mut String, policy: &RestartPolicy) {
     }
     let restart_delay =
         if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
-    let _ = writeln!(out, "Restart=always\nRestartSec={restart_delay}");
+    let condition = if policy.only_on_failure { "on-failure" } else { "always" };
+    let _ = writeln!(out, "Restart={condition}\nRestartSec={restart_delay}");
 }

@@ -9,7 +9,7 @@ use super::command::{PodmanRun, Start};
 use super::{command, job_unit, quadlet, restart, word};
 use crate::EmitError;
 use crate::fleet::ServiceRevision;
-use crate::limits::{cpu_weight, kill_mode, stop_timeout};
+use crate::limits::{cpu_weight, kill_mode, memory_max, stop_timeout};
 use crate::replica::Replica;
 use crate::{exec_context, files, secrets, volumes};
 
@@ -90,7 +90,7 @@ pub(super) fn text(
     }
     stop_settings(&mut out, unit, is_container);
     let _ = writeln!(out, "CPUWeight={}", cpu_weight(unit.cpu));
-    let _ = writeln!(out, "MemoryMax={}", unit.memory.get());
+    let _ = writeln!(out, "MemoryMax={}", memory_max(unit));
     if service.job.is_none_or(|job| job.schedule.is_none()) {
         out.push_str("\n[Install]\nWantedBy=multi-user.target\n");
     }

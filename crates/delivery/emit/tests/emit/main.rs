@@ -2,6 +2,7 @@
 
 mod common;
 mod errors;
+mod network;
 mod nix_files;
 mod stability;
 mod system;

@@ -14,7 +14,7 @@ use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
 use icefield_nix::{Nix, NixConfig};
-use icefield_spec::{Image, ImageReference, Run, Spec, StackName, StorePath};
+use icefield_spec::{Image, ImageReference, Spec, StackName, StorePath};
 
 use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, VARIABLES, units};
 use super::{Pipeline, open_packages};
@@ -165,10 +165,10 @@ impl Pipeline<'_> {
 fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     let mut wanted = Vec::new();
     for (namespace, unit) in units(spec) {
-        if let Run::Container(container) = &unit.run
-            && let (Some(secret), Image::Registry(name)) = (&container.credentials, &container.image)
-            && let Ok(ImageReference { registry, .. }) = name.parse()
-        {
+        for container in unit.run.containers() {
+            let Some(secret) = &container.credentials else { continue };
+            let Image::Registry(name) = &container.image else { continue };
+            let Ok(ImageReference { registry, .. }) = name.parse() else { continue };
             let request = RegistryLoginRequest { secret: secret.clone(), namespace: namespace.cloned(), registry };
             if !wanted.contains(&request) {
                 wanted.push(request);

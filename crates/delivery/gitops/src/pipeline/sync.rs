@@ -13,7 +13,7 @@ use icefield_command::CommandError;
 use icefield_command::environment::now;
 use icefield_command::format::count;
 use icefield_lang::{Edit, edit};
-use icefield_spec::{Image, Revision, Run, Spec, StackName};
+use icefield_spec::{Image, Revision, Spec, StackName};
 use parking_lot::Mutex;
 
 use super::Pipeline;
@@ -294,13 +294,11 @@ fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
 
 /// Returns the digests that the build resolved for tagged images.
 fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
-    let pinned = units(spec).filter_map(|(_, unit)| match &unit.run {
-        Run::Container(container) => match (&container.image, &container.stored) {
-            (Image::Registry(image), Some(stored)) if !image.contains('@') => {
-                Some(Edit::Digest { image: image.clone(), digest: stored.digest.clone() })
-            }
-            _ => None,
-        },
+    let containers = units(spec).flat_map(|(_, unit)| unit.run.containers());
+    let pinned = containers.filter_map(|container| match (&container.image, &container.stored) {
+        (Image::Registry(image), Some(stored)) if !image.contains('@') => {
+            Some(Edit::Digest { image: image.clone(), digest: stored.digest.clone() })
+        }
         _ => None,
     });
     pinned.collect()

@@ -127,7 +127,7 @@ fn evaluate(
     directory: &Path,
     team: Option<TeamContext>,
     branch: &BranchName,
-    variables: BTreeMap<String, String>,
+    mut variables: BTreeMap<String, String>,
     policy: &PushPolicy,
     evaluator: &impl Evaluator,
     listener: &dyn BuildListener,
@@ -137,7 +137,7 @@ fn evaluate(
         return evaluator.evaluate(directory, None, variables, team);
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.stack.repository, &evaluator.project(directory))? {
+    let text = match propose(&team.stack.repository, &evaluator.project(directory), &mut variables)? {
         Proposal::Flake => {
             let name =
                 team.stack.branch.clone().map_or_else(|| Name::new(branch.as_str()), Ok).map_err(io::Error::other)?;

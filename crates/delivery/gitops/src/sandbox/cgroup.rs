@@ -14,7 +14,8 @@ impl BuildCgroup {
     pub(super) fn attach(first: i32, memory: Bytes) -> io::Result<Self> {
         // The margin lets the watchdog act before the OOM killer in most cases, and kill all processes at once.
         let limit = Bytes::new(memory.get().saturating_add(memory.get() / 8));
-        let group = Self(Cgroups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);
+        let group =
+            Self(Cgroups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), Some(limit))?);
         let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"))?;
         for process in children.split_whitespace().chain([first.to_string().as_str()]) {
             group.0.iter().try_for_each(|directory| fs::write(directory.join("cgroup.procs"), process))?;

@@ -192,10 +192,10 @@ fn service_modules(modules: &[NixModule]) -> (Files, String) {
     (files.into_iter().map(|file| (file.path, file.text)).collect(), format!("[ {} ]", paths.join(" ")))
 }
 
-/// Lists the fixed TCP ports that a node's firewall would filter. Those of containers are forwarded past it.
+/// Lists the fixed TCP ports that a node's firewall would filter. Published ports are forwarded past it.
 fn fixed_ports(spec: &Spec) -> String {
     let units = spec.services.values().map(|service| &service.unit);
-    let on_node = units.filter(|unit| unit.run.published_ports().is_none() || unit.run.vm().is_some());
+    let on_node = units.filter(|unit| !unit.run.has_own_network());
     let ports = on_node.flat_map(|unit| unit.ports.values()).filter(|port| !matches!(port, Port::Udp(_)));
     let numbers: BTreeSet<u16> = ports.filter_map(|port| port.number()).collect();
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")

@@ -133,6 +133,19 @@ Kind=!*
 [Network]
 DHCP=yes
 END
+put etc/systemd/network/10-icefield-unmanaged.network <<'END'
+# The agent configures the interfaces of the cluster network.
+[Match]
+Name=ice-*
+
+[Link]
+Unmanaged=yes
+END
+put etc/systemd/networkd.conf.d/icefield.conf <<'END'
+# Otherwise a restart of networkd would delete the agent's routes.
+[Network]
+ManageForeignRoutes=no
+END
 put $units/ssh.service.d/icefield.conf <<'END'
 # A seed that many machines share has no host key.
 [Service]

@@ -63,7 +63,7 @@ impl Program {
 pub struct HostFacts {
     /// The short hostname.
     pub host_name: String,
-    /// Its addresses, excluding loopback, link-local and container bridge addresses.
+    /// Its addresses, excluding loopback, link-local, container bridge and cluster network addresses.
     pub addresses: Vec<IpAddr>,
     /// True if its init system is systemd.
     pub has_systemd: bool,
@@ -91,8 +91,8 @@ pub struct HostFacts {
     pub node_token: Option<TokenId>,
     /// The CAs that the node trusts.
     pub node_bundle: Option<Bundle>,
-    /// True if the host has the `nft` binary.
-    pub has_nft: bool,
+    /// The Debian packages of the programs that the cluster network needs, and that the host lacks.
+    pub missing_packages: Vec<String>,
     /// The unit file hashes of running units whose binary has not been replaced since they started.
     pub(super) running: Vec<String>,
     /// True if an upgrade is neither committed nor rolled back yet.
@@ -113,7 +113,7 @@ impl HostFacts {
             command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null | grep -e " --" -e "path={PROGRAM} " || cat {arguments} 2>/dev/null; }}
             echo "host=$(uname -n)"
             echo "addresses=$(ip -o addr show scope global |
-              awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
+              awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield|ice-)/ && !/ lo:ice/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
             [ -d /run/systemd/system ] && echo systemd=
             units=/etc/systemd/system
             [ -e /etc/NIXOS ] && units={nixos_units} && echo nixos=
@@ -128,7 +128,11 @@ impl HostFacts {
             echo "token=$(cat {AGENT_DATA}/joined-with 2>/dev/null)"
             echo "node-bundle=$(cat {AGENT_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
             echo "server-bundle=$(cat {SERVER_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
-            PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null && echo nft=
+            missing=
+            need() {{ command -v "$1" >/dev/null || missing="$missing $2"; }}
+            need nft nftables; need wg wireguard-tools; need conntrack conntrack
+            [ -d /sys/module/wireguard ] || modprobe -qn wireguard 2>/dev/null || need wireguard-go wireguard-go
+            echo "missing=$missing"
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
@@ -158,7 +162,7 @@ impl HostFacts {
             node_expiry: pem("certificate").and_then(|pem| Some(Chain::from_pem(&pem).ok()?.expires())),
             node_bundle: bundle("node-bundle"),
             server_bundle: bundle("server-bundle"),
-            has_nft: facts.contains_key("nft"),
+            missing_packages: text("missing").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
             running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
             is_upgrading: facts.contains_key("upgrading"),
         })
@@ -169,7 +173,7 @@ impl HostFacts {
         self.running.contains(&HEXLOWER.encode(digest(&SHA256, unit.text.as_bytes()).as_ref()))
     }
 
-    /// Picks the cluster address: the only private IPv4 address, else the only IPv4 address, else the only address. Returns `None` if the
+    /// Picks the address to advertise: the only private IPv4 address, else the only IPv4 address, else the only address. Returns `None` if the
     /// choice is ambiguous.
     pub fn address(&self) -> Option<IpAddr> {
         let kinds: [fn(&IpAddr) -> bool; 3] =

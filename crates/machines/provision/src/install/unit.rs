@@ -47,7 +47,7 @@ StateDirectory=icefield
 StateDirectoryMode=0711
 # Its memory holds keys and secrets. Services can raise the limit for themselves.
 LimitCORE=0:infinity
-# Replicas keep running while the agent is replaced.
+# Replicas and wireguard-go keep running while the agent is replaced.
 KillMode=process
 Delegate=yes
 ";

@@ -41,6 +41,11 @@ impl AgentUrl {
         &self.host
     }
 
+    /// Returns the port.
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Parses the usual form, with an IPv4 address and a port. The leader needs one for each heartbeat, and [`Url`] is slow.
     fn parse_ipv4(text: &str) -> Option<Self> {
         let (scheme, address) = text.split_once("://")?;

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Endpoint, GenerationNumber};
+use icefield_plan::{Endpoint, GenerationNumber, NodeLink};
 use icefield_spec::{Bytes, Cpu, Host, Millis, Name, PortRange, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,12 @@ pub struct Heartbeat {
     /// The URL of the cache at which the agent serves its store's closures to other nodes; absent if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<AgentUrl>,
+    /// The node's connection to the cluster network.
+    #[serde(default, skip_serializing_if = "NodeLink::is_default")]
+    pub link: NodeLink,
+    /// The reason why the cluster network does not work on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_error: Option<Line>,
     /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
     pub capacity: Capacity,
     /// The workload drivers that the agent supports, and the users that workloads may run as.
@@ -144,6 +150,8 @@ impl Heartbeat {
             address,
             api: None,
             cache: None,
+            link: NodeLink::default(),
+            network_error: None,
             capacity,
             drivers: Vec::new(),
             generation: GenerationNumber::NONE,

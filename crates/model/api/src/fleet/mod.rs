@@ -7,6 +7,7 @@ pub(crate) mod drain;
 pub(crate) mod driver;
 pub(crate) mod heartbeat;
 pub(crate) mod heartbeat_lines;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod node_condition;
 pub(crate) mod past_generation;

@@ -80,6 +80,10 @@ pub enum ConditionKind {
     ErrorBudgetBurn,
     /// A node cannot deliver its logs to a log sink.
     LogSinkFailing,
+    /// A node cannot set up the cluster network, or cannot reach a peer through it.
+    NetworkUnavailable,
+    /// A service uses another one that does not allow its calls.
+    CallDenied,
 }
 
 impl Condition {

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Bytes, Cpu, Name, ReplicaIndex, Revision, ServiceName, StackName, Timestamp};
@@ -187,7 +188,10 @@ pub struct ReplicaStatus {
     pub state: ReplicaState,
     /// The replica's PID.
     pub pid: Option<u32>,
-    /// The replica's ports, by name.
+    /// The replica's own address in the cluster network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip: Option<Ipv4Addr>,
+    /// The replica's ports at the address of its node, by name.
     pub ports: BTreeMap<Name, u16>,
     /// The revision that the replica runs, or will run if pending.
     pub revision: Option<Revision>,
@@ -225,6 +229,11 @@ pub enum ReplicaState {
 }
 
 impl ReplicaState {
+    /// Returns true if the replica is healthy or has completed.
+    pub const fn is_successful(self) -> bool {
+        matches!(self, Self::Healthy | Self::Completed)
+    }
+
     /// Returns true if the replica has a running process.
     pub const fn is_running(self) -> bool {
         matches!(self, Self::Running | Self::Healthy | Self::Unhealthy)

@@ -42,6 +42,7 @@ pub struct ReplicaUsage {
     pub cpu_time: u64,
     /// Its working set: the memory in use, excluding reclaimable page cache.
     pub memory: Bytes,
-    /// The memory limit.
-    pub memory_limit: Bytes,
+    /// The memory limit; absent if it is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_limit: Option<Bytes>,
 }

@@ -1,9 +1,7 @@
 use std::fmt;
-use std::str::FromStr;
 
-use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, VolumeId};
-use icefield_spec::{Bytes, Name, ReplicaIndex, ServiceName, Timestamp};
+use icefield_plan::{Epoch, VolumeId, VolumeOwner};
+use icefield_spec::{Bytes, Name, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -56,16 +54,6 @@ pub struct VolumeMoveStatus {
     /// The progress; absent until the other node has begun to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<CopyProgress>,
-}
-
-/// The owner of volumes: a replica, or a job, whose runs share them.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct VolumeOwner {
-    /// The service or the job.
-    pub service: ServiceName,
-    /// The index of the replica; `None` for a job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub index: Option<ReplicaIndex>,
 }
 
 /// The state of a volume.
@@ -152,6 +140,9 @@ pub struct VolumeMovePreview {
     pub free: Bytes,
     /// True if the replica runs, and so will be down during the move.
     pub runs: bool,
+    /// The services and jobs that share the volumes, and so are stopped and moved together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sharing: Vec<ServiceName>,
 }
 
 /// Chooses the copies on one node as the data of their owner.
@@ -193,43 +184,6 @@ pub struct VolumeDetach {
     pub key: Name,
 }
 
-/// An error from parsing a [`VolumeOwner`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid volume owner: expected a replica like db/0, or a job like migrate")]
-pub struct InvalidVolumeOwner;
-
-impl VolumeOwner {
-    /// Returns the owner of the volumes that `replica` uses: itself, or its job if it is an attempt of one.
-    pub fn of(replica: &ReplicaId, is_job: bool) -> Self {
-        Self { service: replica.service.clone(), index: (!is_job).then_some(replica.index) }
-    }
-
-    /// Returns the replica; `None` for a job.
-    pub fn replica(&self) -> Option<ReplicaId> {
-        self.index.map(|index| ReplicaId::new(self.service.clone(), index))
-    }
-}
-
-impl fmt::Display for VolumeOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.index {
-            Some(index) => write!(f, "{}/{index}", self.service),
-            None => write!(f, "{}", self.service),
-        }
-    }
-}
-
-impl FromStr for VolumeOwner {
-    type Err = InvalidVolumeOwner;
-
-    fn from_str(text: &str) -> Result<Self, InvalidVolumeOwner> {
-        // A last part that is a number is the index of a replica.
-        let replica = text.rsplit_once('/').and_then(|(service, index)| Some((service, index.parse().ok()?)));
-        let (service, index) = replica.map_or((text, None), |(service, index)| (service, Some(index)));
-        Ok(Self { service: service.parse().map_err(|_| InvalidVolumeOwner)?, index })
-    }
-}
-
 impl fmt::Display for OrphanReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -240,20 +194,5 @@ impl fmt::Display for OrphanReason {
             Self::Outdated => "another node has a newer copy",
             Self::Unrecorded => "found on the node, unknown to the cluster",
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn owners_are_written_like_replicas_and_jobs() {
-        for text in ["db/0", "db/17", "migrate", "shop/db/0", "shop/migrate"] {
-            assert_eq!(text.parse::<VolumeOwner>().unwrap().to_string(), text);
-        }
-        for text in ["", "db/", "/0", "db/-1", "shop/db/x"] {
-            assert!(text.parse::<VolumeOwner>().is_err(), "{text}");
-        }
     }
 }

@@ -169,7 +169,7 @@ impl VolumeMetadata {
         if VolumeFault::of(&send.original, stored).is_some_and(|fault| fault != VolumeFault::SentTo(send.to.clone())) {
             return None;
         }
-        let prepared = Self::update(&send.original, &VolumeOwner::of(&send.replica, false), &send.key, stored);
+        let prepared = Self::update(&send.original, &send.owner, &send.key, stored);
         let metadata = prepared.or_else(|| stored?.metadata.clone())?;
         Some(Self { sent_to: Some(send.to.clone()), ..metadata })
     }

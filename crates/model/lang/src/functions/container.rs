@@ -1,10 +1,12 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Container, ContainerMount, Dockerfile, Image, Name, Run, VmSettings};
+use icefield_spec::{Container, ContainerMount, Dockerfile, Image, Run, VmSettings, VolumeMount};
 
 use super::microvm::{VM_PARAMETERS, vm_settings};
+use super::network::{PUBLISH, published};
 use super::run::command;
-use super::{Function, Outcome};
+use super::task::tasks;
+use super::{Function, Outcome, container_options};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
@@ -25,12 +27,7 @@ pub(crate) static CONTAINER: Function = Function {
             optional_positional("command", "[\"nginx\"]", "[]", "Overrides the image's CMD."),
             optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "Overrides the image's ENTRYPOINT."),
             optional("user", "\"1000:1000\"", "None", "Overrides the image's USER."),
-            optional(
-                "publish",
-                "{\"http\": 80}",
-                "{}",
-                "Container ports by port name, where they differ from the host ports.",
-            ),
+            PUBLISH,
             optional(
                 "network",
                 "\"host\"",
@@ -41,7 +38,14 @@ pub(crate) static CONTAINER: Function = Function {
                 "mounts",
                 "{\"/var/lib/data\": \"data\"}",
                 "{}",
-                "Directories by their path in the container: the name of a volume, directory(), fetch() or node_path().",
+                "Directories by their path in the container: the name of a volume, mount(), bind(), scratch(), directory(), fetch() or \
+                 node_path().",
+            ),
+            optional(
+                "image_volumes",
+                "False",
+                "True",
+                "Give each VOLUME of the image a local volume, unless something is mounted there. Does not apply to jobs.",
             ),
             optional("tmpfs", "[\"/tmp\"]", "[]", "Paths at which to mount an empty tmpfs."),
             optional(
@@ -51,6 +55,32 @@ pub(crate) static CONTAINER: Function = Function {
                 "Host devices to pass through. Requires user = \"root\" on the service.",
             ),
             optional("init", "True", "False", "Run a minimal init as PID 1 to forward signals and reap zombies."),
+            optional(
+                "init_steps",
+                "[task(\"migrate\", container(\"shop\", [\"migrate\"]))]",
+                "[]",
+                "Tasks that must succeed, one after the other, before each start of a replica.",
+            ),
+            optional(
+                "sidecars",
+                "[task(\"cache\", container(\"redis\"))]",
+                "[]",
+                "Tasks that start before this container and stop after it. One that exits is restarted.",
+            ),
+            optional(
+                "image_healthcheck",
+                "False",
+                "True",
+                "Use the image's HEALTHCHECK as the readiness check, unless the service declares health.",
+            ),
+            container_options::HOSTNAME,
+            container_options::EXTRA_HOSTS,
+            container_options::SHM_SIZE,
+            container_options::SYSCTLS,
+            container_options::CAP_ADD,
+            container_options::CAP_DROP,
+            container_options::TTY,
+            container_options::STDIN_OPEN,
             optional(
                 "credentials",
                 "secret(\"registry\")",
@@ -73,7 +103,7 @@ pub(crate) static CONTAINER: Function = Function {
                 "Resume a snapshot of the booted kernel. Replicas on a node then share the layout of its memory.",
             ),
         ],
-        example: "container(\"docker.io/library/nginx:1.29\", publish = {\"http\": 80})",
+        example: "container(\"docker.io/library/nginx:1.29\", publish = {\"http\": 8080})",
     },
     call: |call| Outcome::component(container(call).map(|container| Component::Run(Run::Container(container)))),
 };
@@ -149,9 +179,14 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let publish = call.field_or("publish", BTreeMap::new(), published);
     let host_network = call.field_or("network", false, |arg| arg.choice(&[("own", false), ("host", true)]));
     let mounts = call.field_or("mounts", Vec::new(), |arg| arg.entries(mount));
+    let image_volumes = call.field_or("image_volumes", true, |arg| arg.flag());
     let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
     let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
     let init = call.field_or("init", false, |arg| arg.flag());
+    let init_steps = call.field_or("init_steps", Vec::new(), tasks);
+    let sidecars = call.field_or("sidecars", Vec::new(), tasks);
+    let image_healthcheck = call.field_or("image_healthcheck", true, |arg| arg.flag());
+    let options = container_options::read(call);
     let credentials = call.field("credentials", |arg| arg.component("a call to secret()", super::secret::secret));
     let is_vm = call.field_or("isolation", false, |arg| arg.choice(&[("namespaces", false), ("vm", true)]));
     let mut vm = vm_settings(call);
@@ -173,9 +208,14 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
         host_network,
         publish,
         mounts: mounts.into_iter().collect(),
+        image_volumes,
         tmpfs: tmpfs.into_iter().collect(),
         devices: devices.into_iter().collect(),
         init,
+        options,
+        ignore_healthcheck: !image_healthcheck,
+        init_steps,
+        sidecars,
         vm: is_vm.then_some(vm),
         credentials,
         ..Container::new(image)
@@ -203,19 +243,16 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
             let function = if path.starts_with('/') { "node_path" } else { "directory" };
             arg.reject("a string here must be a volume name", format!("write {function}({path:?})"))
         }
-        Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
-        None => arg.component("the name of a volume, or directory(), fetch() or node_path()", |made| match made {
-            Component::Package(package) => Some(ContainerMount::Package { package }),
-            Component::Mount(mount) => Some(mount),
-            _ => None,
-        }),
+        Some(_) => arg.name().map(|volume| ContainerMount::Volume(VolumeMount::new(volume))),
+        None => arg.component(
+            "the name of a volume, or mount(), bind(), scratch(), directory(), fetch() or node_path()",
+            |made| match made {
+                Component::Package(package) => Some(ContainerMount::Package { package }),
+                Component::Mount(mount) => Some(mount),
+                _ => None,
+            },
+        ),
     }
-}
-
-/// Reads the container or guest port numbers.
-pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
-    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.integer(1, u16::MAX.into())))?;
-    Some(entries.into_iter().map(|(_, port)| port).collect())
 }
 
 /// Reads the path of a file, which is relative to the file `from`. Returns it relative to the directory of the first file.
@@ -224,7 +261,7 @@ pub(super) fn relative_file(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
     resolve(from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
 }
 
-fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
+pub(super) fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
     let help = "use a path inside the project directory";
     arg.reject::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
 }

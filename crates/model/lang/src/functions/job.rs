@@ -49,6 +49,7 @@ pub(crate) static JOB: Function = Function {
             unit::PROCESS,
             unit::CPU,
             unit::MEMORY,
+            unit::MEMORY_LIMIT,
             unit::RESOURCES,
             unit::VOLUMES,
             unit::PORTS,

@@ -97,8 +97,8 @@ pub(crate) static MESH: Function = Function {
 pub(crate) static ALLOW: Function = Function {
     doc: FunctionDoc {
         name: "allow",
-        summary: "Authorizes a service, job or gateway to call a meshed service. A service with any rule denies all other calls. Without \
-         rules, it accepts calls from its own namespace and from services without a namespace.",
+        summary: "Authorizes a service, job or gateway to call a service. A service with any rule denies all other calls. Without \
+         rules, it accepts calls from its own namespace and from services without a namespace that use it.",
         parameters: &[
             positional(
                 "caller",
@@ -107,12 +107,12 @@ pub(crate) static ALLOW: Function = Function {
             ),
             required("to", "\"front\"", "The target service, which must be declared in the same file."),
             optional("port", "\"http\"", "None", "Restricts the rule to this port."),
-            optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods."),
+            optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods. Needs the mesh."),
             optional(
                 "paths",
                 "[\"/v1/*\"]",
                 "None",
-                "Restricts the rule to these paths. A trailing /* matches a prefix.",
+                "Restricts the rule to these paths. A trailing /* matches a prefix. Needs the mesh.",
             ),
         ],
         example: "mesh()\nservice(\"report\", run = exec([\"report\"]), uses = [\"front\"])\n\

@@ -1,9 +1,12 @@
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
 
 use icefield_spec::{Microvm, Package, Run, VmSettings, Vmm};
 
-use super::container::{published, relative_file};
+use super::container::relative_file;
 use super::module::nix_module;
+use super::network::{PUBLISH, published};
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -45,17 +48,24 @@ pub(crate) static MICROVM: Function = Function {
                 "\"icefield: ready\"",
                 "The text on the console that shows that the guest is ready.",
             ),
+            PUBLISH,
             optional(
-                "publish",
-                "{\"http\": 80}",
-                "{}",
-                "Guest ports by port name, where they differ from the host ports.",
+                "bridge",
+                "\"br0\"",
+                "None",
+                "A bridge of the host to join instead of the cluster network. The node's agent must allow it (--allow-bridge).",
+            ),
+            optional(
+                "mac",
+                "\"02:00:00:12:34:56\"",
+                "None",
+                "The MAC address of replica 0 on the bridge; further replicas count up. By default each replica has a stable one.",
             ),
             VM_PARAMETERS[0],
             VM_PARAMETERS[1],
             VM_PARAMETERS[2],
         ],
-        example: "microvm([nix_file(\"guest.nix\")], publish = {\"http\": 80})",
+        example: "microvm([nix_file(\"guest.nix\")], publish = {\"http\": 8080})",
     },
     call: |call| {
         let from = call.site.call.filename().to_owned();
@@ -68,6 +78,8 @@ pub(crate) static MICROVM: Function = Function {
             cmdline: call.field_or("cmdline", String::new(), |arg| arg.text()),
             ready: call.field("ready", |arg| arg.text()),
             publish: call.field_or("publish", BTreeMap::new(), published),
+            bridge: call.field("bridge", parsed),
+            mac: call.field("mac", parsed),
             vm: vm_settings(call),
             ..Microvm::default()
         };
@@ -82,6 +94,13 @@ pub(super) fn vm_settings(call: &mut Call<'_, '_>) -> VmSettings {
         vcpus: call.field("vcpus", |arg| arg.integer(1, VmSettings::MAX_VCPUS.into())),
         boot_timeout: call.field("boot_timeout", |arg| arg.millis()).filter(|time| *time != VmSettings::BOOT_TIMEOUT),
         snapshot: false,
+    }
+}
+
+fn parsed<T: FromStr<Err: Display>>(arg: &Arg<'_, '_>) -> Option<T> {
+    match arg.text()?.parse::<T>() {
+        Ok(value) => Some(value),
+        Err(error) => arg.reject(error.to_string(), None),
     }
 }
 

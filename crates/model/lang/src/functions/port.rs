@@ -8,7 +8,7 @@ use crate::docs::{FunctionDoc, optional, positional};
 pub(crate) static DYNAMIC: Function = Function {
     doc: FunctionDoc {
         name: "dynamic",
-        summary: "A host port that the cluster allocates for each replica.",
+        summary: "A port that the cluster allocates for each replica.",
         parameters: &[],
         example: "ports = {\"http\": dynamic()}",
     },
@@ -18,7 +18,7 @@ pub(crate) static DYNAMIC: Function = Function {
 pub(crate) static FIXED: Function = Function {
     doc: FunctionDoc {
         name: "fixed",
-        summary: "A fixed host port, which limits the service to one replica per node. A plain number is equivalent. \"53/udp\" reserves \
+        summary: "A fixed port, which limits a plain program to one replica per node. A plain number is equivalent. \"53/udp\" reserves \
          one protocol only, leaving the other free.",
         parameters: &[
             positional("port", "8080", "The port, from 1 to 65535."),
@@ -51,8 +51,8 @@ pub(super) fn port(arg: &Arg<'_, '_>) -> Option<Port> {
     }
     let pair = arg.value().unpack_str().and_then(|text| text.split_once(':'));
     if let Some((Ok(node), Ok(inner))) = pair.map(|(node, inner)| (node.parse::<u16>(), inner.parse::<u16>())) {
-        let help = format!("write {node} here, and publish = {{\"NAME\": {inner}}} in container()");
-        return arg.reject("expected only the host port", help);
+        let help = format!("write {inner} here, and publish = {{\"NAME\": {node}}} in container()");
+        return arg.reject("expected only the port that the program listens on", help);
     }
     if let Some((number, protocol)) = arg.value().unpack_str().and_then(|text| text.split_once('/')) {
         let kind = PROTOCOLS.iter().find(|(name, _)| *name == protocol);

@@ -120,7 +120,7 @@ fn limit(resource: LimitedResource, arg: &Arg<'_, '_>) -> Option<Limit> {
     }
 }
 
-fn capability(arg: &Arg<'_, '_>) -> Option<Capability> {
+pub(super) fn capability(arg: &Arg<'_, '_>) -> Option<Capability> {
     let text = arg.text()?;
     let read: Result<Capability, InvalidCapability> = text.parse();
     let Err(error) = read else { return read.ok() };

@@ -1,6 +1,7 @@
-use icefield_spec::{AttributePath, PushPolicy};
+use std::collections::BTreeMap;
 
-use super::container::published;
+use icefield_spec::{AttributePath, Name, PushPolicy};
+
 use super::module::nix_module;
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -65,7 +66,7 @@ pub(crate) static PUSH: Function = Function {
             vm_cpu: call.field_or("vm_cpu", usual.vm_cpu, |arg| arg.cpu()),
             vm_memory: call.field_or("vm_memory", usual.vm_memory, |arg| arg.bytes()),
             vm_disk: call.field("vm_disk", |arg| arg.bytes()),
-            vm_ports: call.field_or("vm_ports", usual.vm_ports, published),
+            vm_ports: call.field_or("vm_ports", usual.vm_ports, port_numbers),
         };
         if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
             let report = Report::new(Location::callee(&call.site), "push() was already called");
@@ -82,4 +83,9 @@ fn option(arg: &Arg<'_, '_>) -> Option<String> {
         Ok(_) => Some(text),
         Err(error) => arg.reject(format!("invalid option name {text:?}: {error}"), None),
     }
+}
+
+fn port_numbers(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
+    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.integer(1, u16::MAX.into())))?;
+    Some(entries.into_iter().map(|(_, port)| port).collect())
 }

@@ -26,6 +26,7 @@ pub(crate) static RESTART: Function = Function {
                 "The number of restarts in a row after which the replica stays down, until another revision or `icefield \
                  service restart`. By default there is no limit.",
             ),
+            optional("only_on_failure", "True", "False", "True if a replica that exits with status 0 has completed."),
         ],
         example: "restart = restart(backoff = \"1s\", max_backoff = \"1m\", attempts = 5)",
     },
@@ -37,6 +38,7 @@ pub(crate) static RESTART: Function = Function {
             // Raise the default maximum to the initial backoff, so that a long backoff needs no second argument.
             max_backoff: longest.unwrap_or(RestartPolicy::default_max_backoff().max(backoff.unwrap_or_default())),
             attempts: call.field("attempts", |arg| arg.integer(0, i64::from(RestartPolicy::MAX_ATTEMPTS))),
+            only_on_failure: call.field_or("only_on_failure", false, |arg| arg.flag()),
         };
         Outcome::component(call.broken.is_empty().then_some(Component::Restart(policy)))
     },
@@ -45,12 +47,12 @@ pub(crate) static RESTART: Function = Function {
 /// Reads the argument `restart` of a service.
 pub(super) fn restart(arg: &Arg<'_, '_>) -> Option<RestartPolicy> {
     match arg.value().unpack_str() {
-        Some("on-failure" | "unless-stopped" | "no") => arg.reject(
-            "\"restart\" must be \"always\", \"never\" or restart()",
-            "use job() for a workload that runs to completion and is only retried on failure".to_owned(),
-        ),
-        Some(_) => arg.choice(&[("always", RestartPolicy::default()), ("never", RestartPolicy::NEVER)]),
-        None => arg.component("\"always\", \"never\" or restart()", |component| match component {
+        Some(_) => arg.choice(&[
+            ("always", RestartPolicy::ALWAYS),
+            ("on-failure", RestartPolicy::ON_FAILURE),
+            ("never", RestartPolicy::NEVER),
+        ]),
+        None => arg.component("\"always\", \"on-failure\", \"never\" or restart()", |component| match component {
             Component::Restart(policy) => Some(policy),
             _ => None,
         }),

@@ -2,8 +2,8 @@ use icefield_spec::{Closures, NixFile, NixSource, NixText, NixosContainer, Run};
 use starlark::values::Value;
 use starlark::values::list::ListRef;
 
-use super::container::published;
 use super::module::nix_module;
+use super::network::{PUBLISH, published};
 use super::{Function, Outcome, package};
 use crate::arg::Arg;
 use crate::component::{Component, NixCode};
@@ -73,10 +73,10 @@ pub(crate) static NIXOS: Function = Function {
         parameters: &[
             positional("modules", "[nix_file(\"web.nix\")]", "The modules, from nix_file() or nix_text()."),
             optional("nixpkgs", "\"github:NixOS/nixpkgs/nixos-26.05\"", "None", "The nixpkgs to use."),
-            optional("publish", "{\"http\": 80}", "{}", "Container ports by port name."),
+            PUBLISH,
             optional("ephemeral", "True", "False", "True to keep no state, so that replicas can start on any node."),
         ],
-        example: "nixos([nix_text(\"nginx\", \"{ services.nginx.enable = true; }\")], publish = {\"http\": 80})",
+        example: "nixos([nix_text(\"nginx\", \"{ services.nginx.enable = true; }\")], publish = {\"http\": 8080})",
     },
     call: |call| {
         let modules = call.field("modules", |arg| arg.items(nix_module));

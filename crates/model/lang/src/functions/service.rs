@@ -3,7 +3,7 @@ use icefield_spec::{Autoscale, Health, Service, Unit, Update};
 use super::rule::rules;
 use super::unit::unit;
 use super::volume::named_volume;
-use super::{Function, Outcome, objective, rule, steering, unit};
+use super::{Function, Outcome, network, objective, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
@@ -33,6 +33,7 @@ pub(crate) static SERVICE: Function = Function {
             unit::PROCESS,
             unit::CPU,
             unit::MEMORY,
+            unit::MEMORY_LIMIT,
             unit::RESOURCES,
             unit::VOLUMES,
             unit::PORTS,
@@ -41,8 +42,12 @@ pub(crate) static SERVICE: Function = Function {
                 "[\"http\"]",
                 "[]",
                 "Ports to expose publicly. On nodes with a public address, all other ports only accept connections from cluster \
-                 nodes.",
+                 nodes. A container's port is published under its own number.",
             ),
+            network::ALIASES,
+            network::HEADLESS,
+            network::ROUTE_UNREADY,
+            network::VIRTUAL_PORTS,
             unit::ENV,
             unit::FILES,
             unit::USES,
@@ -98,7 +103,7 @@ pub(crate) static SERVICE: Function = Function {
                 "restart",
                 "\"never\"",
                 "\"always\"",
-                "The restart policy for replicas that exit or fail their liveness check: \"always\", \"never\", or restart() for a \
+                "The restart policy for replicas that exit or fail their liveness check: \"always\", \"on-failure\", \"never\", or restart() for a \
                  custom backoff and attempt limit.",
             ),
             optional(
@@ -142,6 +147,7 @@ pub(crate) static SERVICE: Function = Function {
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),
             deadline_from: call.field("deadline_from", |arg| arg.service_name()),
+            dns: network::service_dns(call),
             ..Service::new(replicas, unit)
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Service(Box::new(service)));

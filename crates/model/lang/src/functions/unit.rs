@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Autosize, Bytes, Cpu, Health, Name, NamedVolume, NixosContainer, Port, ProcessSettings, RestartPolicy, Run, Stop,
-    SystemUser, Unit,
+    Autosize, Bytes, Cpu, Health, MemoryLimit, Name, NamedVolume, NixosContainer, Port, ProcessSettings, RestartPolicy,
+    Run, Stop, SystemUser, Unit,
 };
 
 use super::auto;
@@ -44,7 +44,13 @@ pub(super) const MEMORY: ParameterDoc = optional(
     "memory",
     "\"256MiB\"",
     "\"64MiB\"",
-    "Memory reserved for each replica or run; also its limit. For a service also auto().",
+    "Memory reserved for each replica or run; by default also its limit. For a service also auto().",
+);
+pub(super) const MEMORY_LIMIT: ParameterDoc = optional(
+    "memory_limit",
+    "\"2GiB\"",
+    "None",
+    "A limit above memory, or \"unlimited\". If a node runs out of memory, replicas that use more than they reserve are killed first.",
 );
 pub(super) const RESOURCES: ParameterDoc =
     optional("resources", "{\"gpu\": 1}", "{}", "Extended resources requested by each replica or run.");
@@ -53,13 +59,14 @@ pub(super) const VOLUMES: ParameterDoc = optional(
     "{\"data\": \"10GiB\"}",
     "{}",
     "Persistent volumes by name: nfs(), rbd(), or a local volume() or size, which pins the replica to its node. Each replica has \
-     its own volumes; all runs of a job share them.",
+     its own volumes unless they are shared; all runs of a job use the same ones.",
 );
 pub(super) const PORTS: ParameterDoc = optional(
     "ports",
     "{\"http\": dynamic()}",
     "{}",
-    "The ports to listen on, by name: dynamic(), or a number. Service discovery lists the ports of services, but not those of jobs.",
+    "The ports to listen on, by name: dynamic(), or a number. A container or virtual machine has them at its own address. \
+     Service discovery lists the ports of services, but not those of jobs.",
 );
 pub(super) const ENV: ParameterDoc = optional(
     "env",
@@ -103,6 +110,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
     }
     let unit = Unit {
         autosize,
+        memory_limit: call.field("memory_limit", memory_limit),
         user: call.field("user", user),
         process: call.field_or("process", ProcessSettings::default(), process),
         resources: call.field_or("resources", BTreeMap::new(), resources),
@@ -137,6 +145,13 @@ fn size(call: &mut Call<'_, '_>, default_memory: Bytes) -> (Cpu, Bytes, Option<A
         false => Some((arg.bytes()?, None)),
     });
     (cpu, memory, days.into_iter().min().map(|day| Autosize { cpu: of_cpu, memory: of_memory, day }))
+}
+
+fn memory_limit(arg: &Arg<'_, '_>) -> Option<MemoryLimit> {
+    if arg.value().unpack_str() == Some("unlimited") {
+        return Some(MemoryLimit::Unlimited);
+    }
+    arg.bytes().map(MemoryLimit::AtMost)
 }
 
 fn run(arg: &Arg<'_, '_>) -> Option<Run> {

@@ -27,13 +27,20 @@ pub(crate) static VOLUME: Function = Function {
                 "A stable name, so that the data survives renaming the service. Only one volume per service can be named; the \
                  others follow it.",
             ),
+            optional(
+                "shared",
+                "\"media\"",
+                "None",
+                "All replicas and jobs of the namespace that give this name use one volume, and run on its node.",
+            ),
         ],
         example: "volumes = {\"data\": volume(size = \"10GiB\")}",
     },
     call: |call| {
         let size = call.field("size", |arg| arg.size());
         let name = call.field("name", |arg| arg.name());
-        let volume = Volume { size, ..Volume::default() };
+        let shared = call.field("shared", |arg| arg.name());
+        let volume = Volume { size, shared, ..Volume::default() };
         Outcome::component(call.broken.is_empty().then_some(Component::Volume(volume, name)))
     },
 };
@@ -83,7 +90,7 @@ pub(crate) static RBD: Function = Function {
 };
 
 fn volume_of<'v>(source: Option<VolumeSource>) -> Outcome<'v> {
-    Outcome::component(source.map(|source| Component::Volume(Volume { size: None, source }, None)))
+    Outcome::component(source.map(|source| Component::Volume(Volume { source, ..Volume::default() }, None)))
 }
 
 /// The argument `volumes` of a service or a job.

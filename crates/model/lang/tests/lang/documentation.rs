@@ -57,11 +57,11 @@ fn every_example_works() {
 #[test]
 fn every_parameter_takes_what_it_says_it_takes() {
     // Some parameters exclude each other. A daemon has neither a number of replicas nor a spread, and cannot be a
-    // singleton or a gang. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). The others are two ways to
-    // say the same.
+    // singleton or a gang. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). A headless service has
+    // no virtual ports. The others are two ways to say the same.
     let excluded: [&[&str]; 2] = [
-        &["daemon", "percent", "manual_promotion", "flake"],
-        &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs"],
+        &["daemon", "percent", "manual_promotion", "flake", "headless"],
+        &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs", "virtual_ports"],
     ];
     for function in docs() {
         for excluded in excluded {

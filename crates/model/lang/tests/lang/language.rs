@@ -98,7 +98,7 @@ service('d', run = exec(['true']), restart = restart(backoff = '2m', attempts = 
     assert_eq!(spec.services["a"].revision(), spec.services["b"].revision());
     assert_eq!(policy("c"), RestartPolicy::NEVER);
     let backoff = Millis::new(120_000);
-    assert_eq!(policy("d"), RestartPolicy { backoff, max_backoff: backoff, attempts: Some(5) });
+    assert_eq!(policy("d"), RestartPolicy { backoff, max_backoff: backoff, attempts: Some(5), only_on_failure: false });
 }
 
 #[test]

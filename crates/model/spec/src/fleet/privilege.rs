@@ -1,6 +1,6 @@
 use std::fmt;
 
-use crate::{Capability, Name, Revision, SystemGroup, SystemUser};
+use crate::{BridgeName, Capability, Name, Revision, SystemGroup, SystemUser};
 
 /// A privilege that a service requests and the node's operator must allow.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -11,6 +11,8 @@ pub enum Privilege {
     Group(SystemGroup),
     /// To have this capability.
     Capability(Capability),
+    /// To attach a microVM to this bridge of the host.
+    Bridge(BridgeName),
 }
 
 impl Privilege {
@@ -30,6 +32,8 @@ impl Privilege {
             Self::Capability(capability) => {
                 format!("capability-{}", capability.name().to_ascii_lowercase().replace('_', "-"))
             }
+            Self::Bridge(bridge) if Name::new(bridge.as_str()).is_ok() => format!("bridge-{bridge}"),
+            Self::Bridge(bridge) => format!("bridge-0x{}", Revision::of(bridge.as_str()).short()),
         }
     }
 
@@ -39,7 +43,8 @@ impl Privilege {
         match self {
             Self::User(_) => users,
             Self::Group(_) => groups,
-            Self::Capability(_) => capabilities,
+            // A service with NET_ADMIN could join any bridge by itself.
+            Self::Capability(_) | Self::Bridge(_) => capabilities,
         }
     }
 
@@ -49,6 +54,7 @@ impl Privilege {
             Self::User(user) => format!("--allow-user {user}"),
             Self::Group(group) => format!("--allow-group {group}"),
             Self::Capability(capability) => format!("--allow-capability {capability}"),
+            Self::Bridge(bridge) => format!("--allow-bridge {bridge}"),
         }
     }
 }
@@ -59,6 +65,7 @@ impl fmt::Display for Privilege {
             Self::User(user) => write!(f, "user {user}"),
             Self::Group(group) => write!(f, "group {group}"),
             Self::Capability(capability) => write!(f, "capability {capability}"),
+            Self::Bridge(bridge) => write!(f, "bridge {bridge}"),
         }
     }
 }

@@ -23,6 +23,11 @@ impl Revision {
     pub fn short(&self) -> String {
         self.to_string()[..10].to_owned()
     }
+
+    /// Returns the first 32 bits, as a hash that is the same in every process.
+    pub const fn to_u32(&self) -> u32 {
+        u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]])
+    }
 }
 
 impl fmt::Display for Revision {

@@ -36,7 +36,7 @@ pub struct LocalService {
     pub ports: BTreeMap<u16, Name>,
     /// The UIDs of its processes, except those shared with other services.
     pub users: BTreeSet<u32>,
-    /// The addresses of its containers on Podman's bridge.
+    /// The addresses of its containers and virtual machines.
     pub containers: BTreeSet<Ipv4Addr>,
     /// The service's replica directories, which appear on the command lines of the replicas' shims.
     pub directories: BTreeSet<PathBuf>,

@@ -1,5 +1,6 @@
-//! Ports, service discovery, ingress and the service mesh.
+//! The cluster network, ports, service discovery, ingress and the service mesh.
 
+pub(crate) mod cluster_network;
 pub(crate) mod discovery;
 pub(crate) mod gateway;
 pub(crate) mod gateway_report;
@@ -8,4 +9,5 @@ pub(crate) mod mesh;
 pub(crate) mod mesh_config;
 pub(crate) mod port;
 pub(crate) mod proxy_config;
+pub(crate) mod publish;
 pub(crate) mod route;

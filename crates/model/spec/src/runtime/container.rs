@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Closures, Image, Name, Package, StoredImage, VmSettings};
+use crate::{Closures, ContainerMount, ContainerOptions, ContainerTask, Image, Name, Publish, StoredImage, VmSettings};
 
 /// An OCI container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,15 +20,18 @@ pub struct Container {
     /// The user within the container, instead of the image's own: `USER` or `USER:GROUP`, by name or number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// True for host networking. Otherwise the container has its own network namespace, with forwarded ports.
+    /// True for host networking. Otherwise the container has its own address in the cluster network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
-    /// Container ports by name, where they differ from the host ports.
+    /// The ports that are published on the node, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub publish: BTreeMap<Name, u16>,
+    pub publish: BTreeMap<Name, Publish>,
     /// Mounts, by their path in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, ContainerMount>,
+    /// True if `icefield build` gives each `VOLUME` of the image a local volume, unless something is mounted there.
+    #[serde(default = "keeps_image_volumes", skip_serializing_if = "Clone::clone")]
+    pub image_volumes: bool,
     /// The paths of tmpfs mounts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tmpfs: BTreeSet<String>,
@@ -38,6 +41,18 @@ pub struct Container {
     /// True to run a minimal init as PID 1, which forwards signals and reaps zombies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub init: bool,
+    /// The host name, capabilities and other runtime options.
+    #[serde(default, skip_serializing_if = "ContainerOptions::is_default")]
+    pub options: ContainerOptions,
+    /// True if the image's `HEALTHCHECK` is not the default readiness check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_healthcheck: bool,
+    /// Containers that run to completion, in this order, before all others start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub init_steps: Vec<ContainerTask>,
+    /// Containers that start before this one, in this order, and stop after it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sidecars: Vec<ContainerTask>,
     /// The virtual machine that each replica runs in. Without one, replicas share the kernel of their node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<VmSettings>,
@@ -52,33 +67,13 @@ pub struct Container {
     pub closures: Closures,
 }
 
-/// The source of a directory in a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
-pub enum ContainerMount {
-    /// One of the unit's volumes.
-    Volume {
-        /// The volume's name.
-        volume: Name,
-    },
-    /// Packaged files, mounted read-only.
-    Package {
-        /// The package to mount.
-        package: Package,
-    },
-    /// A host path. Only allowed for units that run as root.
-    Node {
-        /// The host path to mount.
-        path: String,
-        /// True to mount it read-write.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        writable: bool,
-    },
+const fn keeps_image_volumes() -> bool {
+    true
 }
 
 impl Container {
     /// Creates a container with the defaults of `image`.
-    pub const fn new(image: Image) -> Self {
+    pub fn new(image: Image) -> Self {
         Self {
             image,
             command: Vec::new(),
@@ -87,9 +82,14 @@ impl Container {
             host_network: false,
             publish: BTreeMap::new(),
             mounts: BTreeMap::new(),
+            image_volumes: keeps_image_volumes(),
             tmpfs: BTreeSet::new(),
             devices: BTreeSet::new(),
             init: false,
+            options: ContainerOptions::default(),
+            ignore_healthcheck: false,
+            init_steps: Vec::new(),
+            sidecars: Vec::new(),
             vm: None,
             credentials: None,
             stored: None,

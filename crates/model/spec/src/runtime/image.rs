@@ -5,7 +5,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{NixSource, StorePath};
+use crate::{Health, NixSource, StorePath};
 
 /// The source of a container's file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -52,6 +52,9 @@ pub struct StoredImage {
     pub digest: String,
     /// The image for each type of system, such as `x86_64-linux`.
     pub systems: BTreeMap<String, ImageFiles>,
+    /// The image's `HEALTHCHECK`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Health>,
 }
 
 /// The packages of an image for one type of system. Each has one file, [`ImageFiles::BLOB_FILE_NAME`], so images share equal layers.

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Closures, Millis, Name, NixModule, Package};
+use crate::{BridgeName, Closures, MacAddress, Millis, Name, NixModule, Package, Publish};
 
 /// A virtual machine with a system of its own: either NixOS modules, or a kernel with a root file system.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,9 +34,16 @@ pub struct Microvm {
     /// The text on the console that shows that the guest is ready, if not [`Microvm::DEFAULT_READY_MARKER`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
-    /// Guest ports by name, where they differ from the host ports.
+    /// The ports that are published on the node, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub publish: BTreeMap<Name, u16>,
+    pub publish: BTreeMap<Name, Publish>,
+    /// The bridge of the host that the guest joins instead of the cluster network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bridge: Option<BridgeName>,
+    /// The MAC address of replica 0 on the bridge; further replicas count up. By default it is derived from the names of the cluster and
+    /// the replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mac: Option<MacAddress>,
     /// The settings of the machine.
     #[serde(skip_serializing_if = "VmSettings::is_default")]
     pub vm: VmSettings,

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Bytes, Closures, Health, Millis, Name, NixModule, Probe};
+use crate::{Bytes, Closures, Health, Millis, Name, NixModule, Probe, Publish};
 
 /// A whole NixOS system in a container, with its own systemd, users and network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -15,9 +15,9 @@ pub struct NixosContainer {
     /// The nixpkgs to use instead of the default: a path or a flake reference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nixpkgs: Option<String>,
-    /// Container ports by name, where they differ from the host ports.
+    /// The ports that are published on the node, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub publish: BTreeMap<Name, u16>,
+    pub publish: BTreeMap<Name, Publish>,
     /// True if each start has an empty root file system. Otherwise that is on the volume `state`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ephemeral: bool,

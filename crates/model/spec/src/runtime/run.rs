@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Closures, Container, ContainerMount, Image, ImageFiles, Microvm, Name, NixSource, NixosContainer, Package,
+    BridgeName, Closures, Container, ContainerMount, Image, ImageFiles, Microvm, NixSource, NixosContainer, Package,
     StorePath, VmSettings, Vmm,
 };
 
@@ -81,14 +81,12 @@ impl Run {
             "nix" => "Nix",
             "nixos" => "root, Nix and Podman",
             "container" => "Podman (Debian: apt install podman slirp4netns)",
-            "microvm-qemu" => "QEMU and mke2fs (Debian: apt install qemu-system-x86 e2fsprogs)",
-            "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs, slirp4netns, ip and unshare",
+            "microvm-qemu" => "QEMU, mke2fs and ip (Debian: apt install qemu-system-x86 e2fsprogs iproute2)",
+            "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs and ip",
             "container-qemu" => {
-                "Podman, QEMU, mke2fs, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
+                "Podman, QEMU, mke2fs, ip, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
             }
-            "container-firecracker" => {
-                "Podman, Firecracker, /dev/kvm, mke2fs, slirp4netns, ip, unshare, and $ICEFIELD_GUEST_KERNEL"
-            }
+            "container-firecracker" => "Podman, Firecracker, /dev/kvm, mke2fs, ip, and $ICEFIELD_GUEST_KERNEL",
             _ => return None,
         })
     }
@@ -102,12 +100,10 @@ impl Run {
         }
     }
 
-    /// Returns the container or guest ports that differ from the host ports. `None` with host networking.
-    pub fn published_ports(&self) -> Option<&BTreeMap<Name, u16>> {
+    /// Returns the bridge of the host that a microVM joins instead of the cluster network.
+    pub fn bridge(&self) -> Option<&BridgeName> {
         match self {
-            Self::Container(container) if !container.host_network => Some(&container.publish),
-            Self::Nixos(system) => Some(&system.publish),
-            Self::Microvm(machine) => Some(&machine.publish),
+            Self::Microvm(machine) => machine.bridge.as_ref(),
             _ => None,
         }
     }
@@ -162,11 +158,9 @@ impl Run {
     pub fn packages(&self) -> Vec<&Package> {
         match self {
             Self::Package { package, .. } => vec![package],
-            Self::Container(container) => {
-                let packages = container.mounts.values().filter_map(|mount| match mount {
-                    ContainerMount::Package { package } => Some(package),
-                    _ => None,
-                });
+            Self::Container(_) => {
+                let mounts = self.containers().flat_map(|container| container.mounts.values());
+                let packages = mounts.filter_map(ContainerMount::package);
                 packages.collect()
             }
             Self::Microvm(machine) => [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten().collect(),
@@ -179,10 +173,9 @@ impl Run {
         match self {
             Self::Package { package, .. } => vec![package],
             Self::Container(container) => {
-                let packages = container.mounts.values_mut().filter_map(|mount| match mount {
-                    ContainerMount::Package { package } => Some(package),
-                    _ => None,
-                });
+                let tasks = container.init_steps.iter_mut().chain(&mut container.sidecars);
+                let of_tasks = tasks.flat_map(|task| task.container.mounts.values_mut());
+                let packages = container.mounts.values_mut().chain(of_tasks).filter_map(ContainerMount::package_mut);
                 packages.collect()
             }
             Self::Microvm(machine) => {
@@ -200,29 +193,22 @@ impl Run {
         }
     }
 
-    /// Returns the image for nodes of `system`, if this is a container and the cluster has its image.
-    pub fn image_for_system(&self, system: &str) -> Option<&ImageFiles> {
-        self.images()?.get(system)
-    }
-
     /// Returns the paths that nodes of `system` must have to run this.
     pub fn store_paths_for_system(&self, system: &str) -> impl Iterator<Item = &StorePath> {
         let packages = self.packages().into_iter().filter_map(Package::stored);
-        let image = self.image_for_system(system).into_iter().flat_map(ImageFiles::paths);
+        let images: Vec<&ImageFiles> = self.images().filter_map(|systems| systems.get(system)).collect();
+        let image = images.into_iter().flat_map(ImageFiles::paths);
         packages.chain(image).chain(self.closures().and_then(|closures| closures.get(system)))
     }
 
     /// Returns the paths that nodes of any system must have to run this.
     pub fn paths(&self) -> impl Iterator<Item = &StorePath> {
         let packages = self.packages().into_iter().filter_map(Package::stored);
-        let images = self.images().into_iter().flat_map(BTreeMap::values).flat_map(ImageFiles::paths);
+        let images = self.images().flat_map(BTreeMap::values).flat_map(ImageFiles::paths);
         packages.chain(images).chain(self.closures().into_iter().flat_map(Closures::values))
     }
 
-    fn images(&self) -> Option<&BTreeMap<String, ImageFiles>> {
-        match self {
-            Self::Container(container) => Some(&container.stored.as_ref()?.systems),
-            _ => None,
-        }
+    fn images(&self) -> impl Iterator<Item = &BTreeMap<String, ImageFiles>> {
+        self.containers().filter_map(|container| Some(&container.stored.as_ref()?.systems))
     }
 }

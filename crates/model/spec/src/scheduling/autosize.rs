@@ -13,7 +13,7 @@ use crate::{Bytes, Cpu, Millis, Unit};
 pub struct Size {
     /// The CPU request.
     pub cpu: Cpu,
-    /// The memory request and limit.
+    /// The memory request, which is also the limit unless the unit has its own.
     pub memory: Bytes,
 }
 
@@ -81,11 +81,12 @@ impl Unit {
         }
     }
 
-    /// True if resizing needs a restart. The memory of containers and VMs is fixed at start, as is a VM's vCPU count.
+    /// True if resizing needs a restart. The memory limit of containers and VMs is fixed at start, as is a VM's vCPU count.
     pub fn resize_needs_restart(&self, from: Size, to: Size) -> bool {
         let cores = |size: Size| size.cpu.millis().div_ceil(1_000);
         let has_other_vcpus = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);
-        self.run.is_sandboxed() && (from.memory != to.memory || has_other_vcpus)
+        let has_other_limit = self.memory_limit.is_none() && from.memory != to.memory;
+        self.run.is_sandboxed() && (has_other_limit || has_other_vcpus)
     }
 }
 

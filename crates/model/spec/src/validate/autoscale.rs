@@ -20,7 +20,7 @@ impl Check<'_> {
         if max < min || *max > Service::MAX_REPLICAS {
             self.report(&at, format!("max is {max}, but must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
-        if service.daemon || service.unit.is_singleton() || service.unit.is_pinned() {
+        if service.daemon || service.unit.is_singleton() || service.unit.own_volumes().next().is_some() {
             self.report(&at, "daemons, singletons and stateful services cannot be autoscaled horizontally").help =
                 Some("set a fixed replica count".into());
         }

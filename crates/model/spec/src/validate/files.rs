@@ -1,7 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
-use super::syntax::is_variable;
 use crate::template::{MAX_OUTPUT, Reference};
 use crate::{FileContent, Name, Run, Unit, file_variable};
 
@@ -120,9 +119,8 @@ impl<'a> Check<'a> {
         let given = unit.builtin_variables();
         for variable in unit.secret_env.keys() {
             let at = format!("{path}.secret_env.{variable}");
-            if !is_variable(variable) {
-                self.report(&at, format!("invalid variable name {variable:?}"));
-            } else if variable.starts_with("ICEFIELD_") || given.contains(variable) {
+            self.variable_name(&at, variable, unit);
+            if variable.starts_with("ICEFIELD_") || given.contains(variable) {
                 self.report(&at, format!("{variable} is reserved by Icefield"));
             } else if unit.env.contains_key(variable) {
                 self.report(&at, format!("{variable} is set twice")).help = Some("remove one of the two".into());

@@ -39,17 +39,22 @@ impl Check<'_> {
                 self.report(format!("{path}.ports.{port}"), "the mesh does not support UDP").help =
                     Some(exclude_hint(name));
             }
-        } else if !service.allow.is_empty() && spec.node_count() > 0 && !spec.declared_by.contains_key(name) {
+        } else if service.gateway.is_some() && !service.allow.is_empty() {
+            self.report(format!("{path}.allow.0"), format!("{name} is a gateway, whose ports are public")).help =
+                Some("limit the clients of a gateway in its routes".into());
+        } else if let Some(at) = service.allow.iter().position(Allow::is_for_http)
+            && spec.node_count() > 0
+            && !spec.declared_by.contains_key(name)
+        {
             // The rules of a team must not keep the fleet from removing the mesh.
             let help = match &spec.mesh {
-                _ if service.gateway.is_some() => "limit the clients of a gateway in its routes",
-                None => "declare a mesh(), or remove the rule",
-                Some(_) if service.unit.ports.is_empty() => "give the service a port, or remove the allow() rule",
-                Some(_) => "check the namespaces and exclude arguments of mesh(), or remove the allow() rule",
+                None => "declare a mesh(), or remove methods and paths",
+                Some(_) if service.unit.ports.is_empty() => "give the service a port, or remove methods and paths",
+                Some(_) => "check the namespaces and exclude arguments of mesh(), or remove methods and paths",
             };
             self.report(
-                format!("{path}.allow.0"),
-                format!("{name} is not in the mesh, so its rules cannot be enforced"),
+                format!("{path}.allow.{at}"),
+                format!("{name} is not in the mesh, so methods and paths cannot be enforced"),
             )
             .help = Some(help.into());
         }
@@ -65,7 +70,7 @@ impl Check<'_> {
         for (at, rule) in service.allow.iter().enumerate() {
             self.allow(&format!("{path}.allow.{at}"), name, service, rule);
         }
-        if spec.mesh.as_ref().is_some_and(|mesh| !mesh.report_only) {
+        if spec.mesh.as_ref().is_none_or(|mesh| !mesh.report_only) {
             self.routes_are_allowed(path, name, service);
         }
     }
@@ -101,7 +106,8 @@ impl Check<'_> {
             spec.services.get(caller).map(|own| &own.unit).or_else(|| spec.jobs.get(caller).map(|job| &job.unit));
         if let Some(unit) = unit {
             let names_it = |peer: &ServiceRef| self.services.find(peer, caller.namespace()) == Ok(service);
-            if is_own(caller) && caller != service && !unit.run.is_proxy() && !unit.peers().iter().any(names_it) {
+            let needs_uses = spec.mesh_member(service).is_some() && caller != service && !unit.run.is_proxy();
+            if needs_uses && is_own(caller) && !unit.peers().iter().any(names_it) {
                 self.report(at, format!("{caller} does not use {service}, so its calls would not reach the mesh"))
                     .help = Some(format!("add uses = [\"{service}\"] to the caller"));
             }
@@ -129,12 +135,12 @@ impl Check<'_> {
         Some(format!("did you mean {near:?}?"))
     }
 
-    /// Reports gateway routes that the mesh would deny. Services in other stacks are free to deny the gateway.
+    /// Reports gateway routes that the rules would deny. Services in other stacks are free to deny the gateway.
     fn routes_are_allowed(&mut self, path: &str, name: &ServiceName, service: &Service) {
         let spec = self.spec;
         let mut refused = service.gateway.iter().flat_map(|gateway| gateway.backends()).filter_map(|backend| {
             let found = self.services.find(&backend.service.clone().into(), name.namespace()).ok()?;
-            let port = backend.port_name(&spec.mesh_member(found)?.unit.ports)?;
+            let port = backend.port_name(&spec.services.get(found)?.unit.ports)?;
             let is_own = spec.declared_by.get(found) == spec.declared_by.get(name);
             (is_own && Allow::permission(&spec.rules_of(found), name, found, port) == Permission::Nothing)
                 .then_some(found)

@@ -48,7 +48,7 @@ impl Check<'_> {
         }
     }
 
-    fn workdir(&mut self, at: &str, workdir: &str, unit: &Unit) {
+    pub(super) fn workdir(&mut self, at: &str, workdir: &str, unit: &Unit) {
         if workdir.is_empty() || workdir.contains(char::is_control) {
             self.report(at, format!("invalid working directory {workdir:?}"));
             return;

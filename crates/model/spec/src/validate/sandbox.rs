@@ -1,16 +1,11 @@
 //! Checks of containers and virtual machines.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::Check;
-use super::syntax::is_variable;
 use crate::{
-    Bytes, Container, ContainerMount, Image, ImageFiles, ImageReference, Microvm, Name, Package, StoredImage,
-    SystemUser, Unit, VmSettings, Vmm,
+    Bytes, Container, ContainerMount, Image, ImageFiles, ImageReference, Microvm, Package, StoredImage, Unit,
+    VmSettings, Vmm, is_env_name,
 };
 
-/// The maximum number of mounts, tmpfs mounts and devices of a container, of each kind.
-const MAX_MOUNTS: usize = 64;
 /// The maximum number of volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
 const MAX_DISKS: usize = 12;
 /// The minimum memory for a container to start, and for a VM to boot.
@@ -33,6 +28,11 @@ impl Check<'_> {
             self.command(&at, &words, unit);
         }
         self.container_user(&at, unit, container);
+        self.container_options(&at, unit, container);
+        self.container_tasks(path, unit, container);
+        if let Some(health) = container.stored.as_ref().and_then(|stored| stored.health.as_ref()) {
+            self.health(&at, unit, health);
+        }
         self.check_published_ports(&at, unit, &container.publish);
         if container.host_network && !container.publish.is_empty() {
             self.report(&at, "a container with host networking cannot publish ports").help =
@@ -59,7 +59,7 @@ impl Check<'_> {
             Image::Dockerfile(dockerfile) => {
                 self.project_path(at, &dockerfile.context);
                 dockerfile.file.iter().for_each(|file| self.project_path(at, file));
-                if let Some(name) = dockerfile.args.keys().find(|name| !is_variable(name)) {
+                if let Some(name) = dockerfile.args.keys().find(|name| !is_env_name(name)) {
                     self.report(at, format!("invalid build argument name {name:?}"));
                 }
             }
@@ -99,56 +99,6 @@ impl Check<'_> {
         }
     }
 
-    fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
-        let Container { mounts, tmpfs, devices, .. } = container;
-        if mounts.len().max(tmpfs.len()).max(devices.len()) > MAX_MOUNTS {
-            self.report(at, format!("the container has more than {MAX_MOUNTS} mounts, tmpfs mounts or devices"));
-            return;
-        }
-        let mut taken = BTreeSet::new();
-        for target in mounts.keys().chain(tmpfs).chain(devices) {
-            self.absolute_path(at, target);
-            if !taken.insert(target) || unit.files.contains_key(target) {
-                self.report(at, format!("duplicate mount point {target}"));
-            }
-        }
-        let mut reaches_node = !devices.is_empty();
-        for mount in mounts.values() {
-            match mount {
-                ContainerMount::Volume { volume } if !unit.volumes.contains_key(volume) => {
-                    let near = self.suggestion(volume.as_str(), unit.volumes.keys().map(Name::as_str));
-                    self.report(at, format!("the service has no volume {:?}", volume.as_str())).help =
-                        near.or_else(|| Some(format!("declare it: volumes = {{\"{volume}\": volume()}}")));
-                }
-                ContainerMount::Volume { .. } => {}
-                ContainerMount::Package { package } => self.package(at, package),
-                ContainerMount::Node { path, .. } => {
-                    self.absolute_path(at, path);
-                    reaches_node = true;
-                }
-            }
-        }
-        if reaches_node && container.vm.is_some() {
-            self.report(at, "a VM cannot mount host paths or devices");
-        } else if reaches_node && !unit.user.as_ref().is_some_and(SystemUser::is_root) {
-            self.report(at, "mounting host paths or devices gives a container privileged access to the node").help =
-                Some("opt in with user = \"root\" on the service, which the node's operator must allow".into());
-        }
-    }
-
-    /// Reports a path that is not absolute and plain. Podman separates the parts of its options with `:` and `,`.
-    fn absolute_path(&mut self, at: &str, path: &str) {
-        let is_plain = |part: &str| {
-            !matches!(part, "" | "." | "..") && !part.contains(|c: char| c.is_control() || ":,\"".contains(c))
-        };
-        let is_root = path == "/";
-        if path.len() > 1_000 || !(is_root || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)))
-        {
-            self.report(at, format!("{path:?} is not a valid absolute path")).help =
-                Some("use a path like \"/var/lib/data\", without ':', ',', '..' or a trailing '/'".into());
-        }
-    }
-
     fn container_in_vm(&mut self, path: &str, unit: &Unit, container: &Container, vm: &VmSettings) {
         let at = format!("{path}.run");
         if container.host_network {
@@ -166,7 +116,10 @@ impl Check<'_> {
             self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
                 Some("remove snapshot".into());
         }
-        let packages = container.mounts.values().filter(|mount| matches!(mount, ContainerMount::Package { .. }));
+        let packages = container
+            .mounts
+            .values()
+            .filter(|mount| matches!(mount, ContainerMount::Package { .. } | ContainerMount::Bind(_)));
         self.vm(path, unit, vm, packages.count());
     }
 
@@ -200,6 +153,14 @@ impl Check<'_> {
         {
             self.report(&at, "ready must be a single line of at most 200 bytes");
         }
+        if machine.mac.is_some() && machine.bridge.is_none() {
+            self.report(&at, "mac only applies to a microVM on a bridge").help =
+                Some("set bridge, or remove mac".into());
+        }
+        if machine.bridge.is_some() && !unit.ports.is_empty() {
+            self.report(&at, "a microVM on a bridge cannot have ports: the cluster does not know its address").help =
+                Some("remove ports, and use a command as the health check".into());
+        }
         if machine.vm.snapshot {
             self.report(&at, "only a container with isolation = \"vm\" can start from a snapshot");
         }
@@ -224,22 +185,13 @@ impl Check<'_> {
         if unit.volumes.len() + packages > MAX_DISKS {
             self.report(&at, format!("a virtual machine has at most {MAX_DISKS} volumes and mounted directories"));
         }
-        let mut shared = unit.volumes.iter().filter(|(_, one)| !one.source.is_host() && !one.source.is_exclusive());
+        let mut shared = unit
+            .volumes
+            .iter()
+            .filter(|(_, one)| one.shared.is_some() || !one.source.is_host() && !one.source.is_exclusive());
         if let Some((name, _)) = shared.next() {
             let message = format!("the volume {name} would be a disk, which two virtual machines cannot share");
             self.report(&at, message).help = Some("remove shared".into());
-        }
-    }
-
-    pub(super) fn check_published_ports(&mut self, at: &str, unit: &Unit, publish: &BTreeMap<Name, u16>) {
-        for (port, number) in publish {
-            if !unit.ports.contains_key(port) {
-                let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-                self.report(at, format!("cannot publish undeclared port {:?}", port.as_str())).help =
-                    near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
-            } else if *number == 0 {
-                self.report(at, "invalid port 0: must be from 1 to 65535");
-            }
         }
     }
 }

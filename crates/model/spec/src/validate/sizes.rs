@@ -84,10 +84,13 @@ impl Check<'_> {
             ("ports", unit.ports.len()),
             ("env", unit.env.len()),
             ("secret_env", unit.secret_env.len()),
+            ("run.env", unit.run.tasks().map(|task| task.env.len() + task.secret_env.len()).sum()),
             ("process.groups", unit.process.groups.len()),
         ];
         self.lists(path, &lists, MAX_ENTRIES);
-        self.lists(path, &[("run", unit.run.command().len()), ("uses", unit.uses.len())], MAX_NAMES);
+        let of_tasks: usize = unit.run.tasks().map(|task| task.container.command.len()).sum();
+        let words = unit.run.command().len() + of_tasks;
+        self.lists(path, &[("run", words), ("uses", unit.uses.len())], MAX_NAMES);
         let uses: BTreeSet<_> = unit.uses.iter().take(MAX_NAMES).collect();
         uses.into_iter().filter_map(|used| fixed_ports.get(self.find(used)?)).sum()
     }

@@ -1,14 +1,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
-use super::syntax::is_variable;
-use crate::{Bytes, Millis, Name, PortClaim, Protocols, RestartPolicy, Unit};
+use crate::{
+    Bytes, MemoryLimit, Millis, Name, PortClaim, Protocols, RestartPolicy, Run, Unit, is_env_name, is_shell_name,
+};
 
 impl<'a> Check<'a> {
     /// Reports port numbers that two ports of the unit take for the same protocol.
     fn fixed_ports(&mut self, path: &str, unit: &Unit) {
         let mut fixed: BTreeMap<u16, Vec<(PortClaim, &Name)>> = BTreeMap::new();
-        for (name, port) in &unit.ports {
+        let ports = unit.host_ports();
+        for (name, port) in &ports {
             let Some(claim) = port.fixed_claim() else { continue };
             let at = format!("{path}.ports.{name}");
             if claim.number == 0 {
@@ -33,6 +35,41 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Checks the plain variables of a unit. `discovery` has the variables for the services that it uses.
+    pub(super) fn env(&mut self, path: &str, unit: &Unit, discovery: &BTreeSet<String>) {
+        let given: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
+        let known = given.union(discovery).cloned().collect();
+        for (variable, value) in &unit.env {
+            let at = format!("{path}.env.{variable}");
+            self.variable_name(&at, variable, unit);
+            if variable.starts_with("ICEFIELD_") || given.contains(variable) {
+                self.report(&at, format!("{variable} is reserved by Icefield"));
+            }
+            self.text(&at, value, &known, unit);
+        }
+    }
+
+    pub(super) fn variable_name(&mut self, at: &str, variable: &str, unit: &Unit) {
+        if !is_env_name(variable) {
+            self.report(at, format!("invalid variable name {variable:?}"));
+        } else if matches!(unit.run, Run::Nixos(_) | Run::Microvm(_)) && !is_shell_name(variable) {
+            self.report(at, format!("invalid variable name {variable:?}: the guest's systemd would ignore it")).help =
+                Some("use letters, digits and '_'".into());
+        }
+    }
+
+    fn memory_limit(&mut self, path: &str, unit: &Unit) {
+        let Some(limit) = unit.memory_limit else { return };
+        let at = format!("{path}.memory_limit");
+        let request = unit.auto_memory().map_or(unit.memory, |bounds| bounds.max);
+        if limit < MemoryLimit::AtMost(request) {
+            self.report(at, format!("the limit of {limit} is below the memory request of up to {request}")).help =
+                Some("raise memory_limit, or lower memory".into());
+        } else if unit.run.vm().is_some() && unit.is_burstable() {
+            self.report(at, "a VM has a fixed amount of memory").help = Some("remove memory_limit".into());
+        }
+    }
+
     pub(super) fn unit(&mut self, path: &str, unit: &'a Unit) {
         self.run(path, unit);
         self.process(path, unit);
@@ -41,21 +78,13 @@ impl<'a> Check<'a> {
         } else {
             self.check_min_memory(&format!("{path}.memory"), unit.memory, "too little to run a process");
         }
+        self.memory_limit(path, unit);
         self.check_resource_requests(&format!("{path}.resources"), &unit.resources);
         self.volumes(path, unit);
         self.fixed_ports(path, unit);
         let given: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
         let discovery = self.discovery_variables(unit);
-        let known = given.iter().cloned().chain(discovery.iter().cloned()).collect();
-        for (variable, value) in &unit.env {
-            let at = format!("{path}.env.{variable}");
-            if !is_variable(variable) {
-                self.report(&at, format!("invalid variable name {variable:?}"));
-            } else if variable.starts_with("ICEFIELD_") || given.contains(variable) {
-                self.report(&at, format!("{variable} is reserved by Icefield"));
-            }
-            self.text(&at, value, &known, unit);
-        }
+        self.env(path, unit, &discovery);
         for variable in discovery.intersection(&given) {
             let message = format!("${variable} is defined both by the service and by a service in uses");
             self.report(format!("{path}.uses"), message).help = Some("rename one of them".into());

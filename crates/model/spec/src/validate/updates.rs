@@ -49,7 +49,7 @@ impl Check<'_> {
         };
         let reason = if service.daemon {
             Some("a daemon already runs on every eligible node".to_owned())
-        } else if !service.unit.volumes.is_empty() {
+        } else if service.unit.volumes.values().any(|volume| volume.shared.is_none()) {
             Some("volumes are per replica, so a surge replica would start with empty ones".to_owned())
         } else if service.unit.singleton {
             Some("a singleton must stop before its replacement starts".to_owned())
@@ -66,7 +66,7 @@ impl Check<'_> {
     /// the update needs.
     fn too_few_nodes(&self, service: &Service) -> Option<String> {
         let update = &service.update;
-        let (name, _) = service.unit.ports.iter().find(|(_, port)| port.number().is_some())?;
+        let (name, _) = service.unit.host_ports().into_iter().find(|(_, port)| port.number().is_some())?;
         let one_per_node = format!("with its fixed port {:?}, ", name.as_str());
         if service.replicas == 0 || !update.requires_surge() {
             return None;

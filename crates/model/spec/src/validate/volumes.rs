@@ -40,6 +40,9 @@ impl Check<'_> {
         if volume.size.is_some() && !volume.source.is_host() {
             self.report(at, "a network volume uses no local disk, so it cannot have a size");
         }
+        if volume.shared.is_some() && !volume.source.is_host() {
+            self.report(at, "only a local volume can be shared by name");
+        }
         let plain = |text: &str| !text.is_empty() && !text.contains(|c: char| c.is_control() || c.is_whitespace());
         let part = |text: &str| plain(text) && !text.starts_with('-') && !text.contains(['/', '@', ',']);
         match &volume.source {
@@ -90,6 +93,10 @@ impl Check<'_> {
                 self.report(path, message).help = Some("only a volume() can be named".into());
                 continue;
             }
+            if declared.unit.volumes[volume].shared.is_some() {
+                self.report(path, "a shared volume already has a name").help = Some("remove name".into());
+                continue;
+            }
             let Some(other) = owners.get(&(declared.namespace.as_ref(), name)) else {
                 owners.insert((declared.namespace.as_ref(), name), path);
                 continue;
@@ -100,6 +107,30 @@ impl Check<'_> {
             problem.help =
                 Some("change or remove one of the names; when renaming a service, remove the old one".into());
             problem.other = Some(other);
+        }
+    }
+
+    /// Reports services and jobs that cannot use the shared local volumes that they name.
+    pub(super) fn shared_local_volumes(&mut self) {
+        let spec = self.spec;
+        let mut first_users = BTreeMap::new();
+        for (name, unit) in spec.units() {
+            let service = spec.services.get(name);
+            for (key, volume) in &unit.volumes {
+                let Some(shared) = &volume.shared else { continue };
+                let field = if service.is_some() { "services" } else { "jobs" };
+                let at = format!("{field}.{name}.volumes.{key}");
+                if service.is_some_and(|service| service.daemon) {
+                    self.report(&at, "a daemon runs on every node, but a shared volume is on one").help =
+                        Some("use a volume() that is not shared, nfs(), or a bind() that no service writes to".into());
+                }
+                let (first, user) = *first_users.entry((name.namespace(), shared)).or_insert((name, &unit.user));
+                if *user != unit.user {
+                    let message = format!("{first} shares the volume {shared:?}, but runs as another host user");
+                    self.report(&at, message).help =
+                        Some("give both the same user, or none; the user of container() may differ".into());
+                }
+            }
         }
     }
 

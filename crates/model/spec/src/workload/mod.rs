@@ -4,6 +4,7 @@ pub(crate) mod config_file;
 pub(crate) mod dependency;
 pub(crate) mod http_check;
 pub(crate) mod job;
+pub(crate) mod memory_limit;
 pub(crate) mod probe;
 pub(crate) mod restart_policy;
 pub(crate) mod schedule;

@@ -16,12 +16,23 @@ pub struct RestartPolicy {
     /// The maximum number of consecutive restarts; unlimited if absent. The count resets once a replica has been healthy for a while.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
+    /// True if a replica that exits with status 0 has completed, and is not restarted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_on_failure: bool,
 }
 
 impl RestartPolicy {
+    /// The default policy: a replica is restarted after every exit.
+    pub const ALWAYS: Self = Self {
+        backoff: Self::default_backoff(),
+        max_backoff: Self::default_max_backoff(),
+        attempts: None,
+        only_on_failure: false,
+    };
+    /// The policy of a replica that is restarted unless it exits with status 0.
+    pub const ON_FAILURE: Self = Self { only_on_failure: true, ..Self::ALWAYS };
     /// The policy of a replica that is never restarted.
-    pub const NEVER: Self =
-        Self { backoff: Self::default_backoff(), max_backoff: Self::default_max_backoff(), attempts: Some(0) };
+    pub const NEVER: Self = Self { attempts: Some(0), ..Self::ALWAYS };
     /// The highest value of [`Self::attempts`].
     pub const MAX_ATTEMPTS: u32 = 1_000;
     /// The highest value of [`Self::max_backoff`]: one day.
@@ -55,6 +66,11 @@ impl RestartPolicy {
         self.attempts.is_some_and(|attempts| failures > attempts)
     }
 
+    /// True if an exit with status 0 completes a replica, instead of counting as a failure.
+    pub fn allows_completion(&self) -> bool {
+        self.only_on_failure || self.attempts == Some(0)
+    }
+
     /// True if this is the default policy.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
@@ -63,7 +79,7 @@ impl RestartPolicy {
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        Self { backoff: Self::default_backoff(), max_backoff: Self::default_max_backoff(), attempts: None }
+        Self::ALWAYS
     }
 }
 

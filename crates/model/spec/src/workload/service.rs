@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allow, Autoscale, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules,
-    ServiceName, Unit, Update,
+    ServiceDns, ServiceName, Unit, Update,
 };
 
 /// A long-running, replicated workload.
@@ -59,7 +59,10 @@ pub struct Service {
     /// Its routes and certificates, if it is a gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Arc<Gateway>>,
-    /// The mesh authorization rules for calls to this service.
+    /// Its aliases, and the behaviour of its virtual address.
+    #[serde(default, skip_serializing_if = "ServiceDns::is_default")]
+    pub dns: ServiceDns,
+    /// The authorization rules for calls to this service, in the cluster network and in the mesh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Allow>,
 }
@@ -88,6 +91,7 @@ impl Service {
             deadline_from: None,
             objectives: BTreeMap::new(),
             gateway: None,
+            dns: ServiceDns::default(),
             allow: Vec::new(),
         }
     }

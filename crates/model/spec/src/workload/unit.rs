@@ -4,8 +4,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, Millis, Name, NixosContainer, Port, Privilege,
-    ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser, Volume,
+    Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, MemoryLimit, Millis, Name, NixosContainer, Port,
+    Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser,
+    Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -26,8 +27,11 @@ pub struct Unit {
     pub process: ProcessSettings,
     /// The CPU request of each replica.
     pub cpu: Cpu,
-    /// The memory reserved for each replica, which is also its limit.
+    /// The memory reserved for each replica. By default it is also its limit.
     pub memory: Bytes,
+    /// The memory limit of each replica, if it differs from the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_limit: Option<MemoryLimit>,
     /// Vertical autoscaling settings for CPU and memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autosize: Option<Autosize>,
@@ -112,6 +116,7 @@ impl Unit {
             process: ProcessSettings::default(),
             cpu,
             memory,
+            memory_limit: None,
             autosize: None,
             resources: BTreeMap::new(),
             volumes: BTreeMap::new(),
@@ -150,20 +155,42 @@ impl Unit {
         self.local_volumes().next().is_some()
     }
 
-    /// Returns the readiness check whose timing applies: the declared one, or else the driver's implicit one.
+    /// Returns the readiness check that applies: the declared one, or else that of the image or the driver.
     pub fn readiness(&self) -> Option<&Health> {
-        self.health.as_ref().or_else(|| matches!(self.run, Run::Nixos(_)).then(NixosContainer::unit_check))
+        let of_driver = matches!(self.run, Run::Nixos(_)).then(NixosContainer::unit_check);
+        self.health.as_ref().or_else(|| self.image_health()).or(of_driver)
+    }
+
+    /// Returns the image's `HEALTHCHECK`, unless it is turned off or this is the attempt of a job.
+    fn image_health(&self) -> Option<&Health> {
+        match &self.run {
+            Run::Container(container) if !container.ignore_healthcheck && !self.once => {
+                container.stored.as_ref()?.health.as_ref()
+            }
+            _ => None,
+        }
     }
 
     /// Returns the longest time that the checks give a replica to start.
     pub fn startup_grace(&self) -> Millis {
-        let graces = self.health.iter().chain(&self.liveness).map(|check| check.grace);
+        let readiness = self.health.as_ref().or_else(|| self.image_health());
+        let graces = readiness.into_iter().chain(&self.liveness).map(|check| check.grace);
         graces.max().unwrap_or(Health::default_grace())
     }
 
     /// Returns the keys of the volumes that are on the node's own disk.
     pub fn local_volumes(&self) -> impl Iterator<Item = &Name> {
         self.volumes.iter().filter(|(_, volume)| volume.source.is_host()).map(|(key, _)| key)
+    }
+
+    /// Returns the keys of the local volumes that are not shared.
+    pub fn own_volumes(&self) -> impl Iterator<Item = &Name> {
+        self.local_volumes().filter(|key| self.volumes[*key].shared.is_none())
+    }
+
+    /// Returns the names of the shared local volumes.
+    pub fn shared_volumes(&self) -> impl Iterator<Item = &Name> {
+        self.volumes.values().filter_map(|volume| volume.shared.as_ref())
     }
 
     /// Returns the path of each volume, by key, if each is a subdirectory of `directory` that is named by its key.
@@ -185,7 +212,12 @@ impl Unit {
     /// Returns the names of the secrets that the unit uses.
     pub fn secret_names(&self) -> BTreeSet<Name> {
         let of_files = self.files.values().flat_map(ConfigFile::secrets);
-        self.secret_env.values().cloned().chain(of_files).collect()
+        self.secret_variables().map(|(_, secret)| secret.clone()).chain(of_files).collect()
+    }
+
+    /// Returns the secret variables of the program, its sidecars and its init steps, each with its secret.
+    pub fn secret_variables(&self) -> impl Iterator<Item = (&String, &Name)> {
+        self.secret_env.iter().chain(self.run.tasks().flat_map(|task| &task.secret_env))
     }
 
     /// Returns the services whose endpoints the replicas are given, in files of their own or in templates.
@@ -193,14 +225,15 @@ impl Unit {
         self.uses.iter().cloned().chain(self.files.values().flat_map(ConfigFile::peers)).collect()
     }
 
-    /// Returns what the unit asks for and the node's operator must allow: its user, groups and capabilities. Root can have
+    /// Returns what the unit asks for and the node's operator must allow: its user, groups, capabilities and bridge. Root can have
     /// all groups and capabilities anyway.
     pub fn privileges(&self) -> Vec<Privilege> {
         let user = self.user.iter().cloned().map(Privilege::User);
         if self.user.as_ref().is_some_and(SystemUser::is_root) {
             return user.collect();
         }
-        user.chain(self.process.privileges()).collect()
+        let bridge = self.run.bridge().cloned().map(Privilege::Bridge);
+        user.chain(self.process.privileges()).chain(bridge).collect()
     }
 
     /// Returns the revision of a service with this unit.

@@ -15,8 +15,10 @@ pub struct ReplicaContext<'a> {
     pub index: ReplicaIndex,
     /// The node that the replica runs on.
     pub node: &'a Name,
-    /// The address that the replica should listen on, and that others connect to.
+    /// The address that the replica should listen on.
     pub address: &'a str,
+    /// The address at which others reach the replica, if it runs in a container or virtual machine.
+    pub ip: &'a str,
     /// The service's revision.
     pub revision: &'a Revision,
     /// The replica's ports, by name.
@@ -60,6 +62,18 @@ pub(crate) const MAX_TEXT_LEN: usize = 128 << 10;
 /// however large the stack may be.
 const MAX_TOTAL_LEN: usize = 6 << 20;
 
+/// True if `name` can name an environment variable: it has 1 to 1,000 bytes, and neither `=` nor control characters.
+pub fn is_env_name(name: &str) -> bool {
+    (1..=1_000).contains(&name.len()) && !name.contains(|c: char| c == '=' || c.is_control())
+}
+
+/// True if shells and systemd accept `name` for a variable: it has only letters, digits and `_`, and no digit first.
+pub fn is_shell_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with(|c: char| c.is_ascii_digit())
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+}
+
 /// Returns the name of the variable for a port: `PORT_HTTP` for `http`, `PORT_RAFT_RPC` for `raft-rpc`.
 fn port_variable(port: &Name) -> String {
     format!("PORT_{}", port.to_env_name())
@@ -67,6 +81,8 @@ fn port_variable(port: &Name) -> String {
 
 /// The name of the variable with the directory of a unit's package.
 const PACKAGE: &str = "PACKAGE";
+/// The name of the variable with the address of a container or virtual machine.
+const IP: &str = "ICEFIELD_IP";
 
 /// Returns the name of the variable for a volume: `VOLUME_DATA` for `data`.
 fn volume_variable(volume: &Name) -> String {
@@ -101,6 +117,7 @@ impl Unit {
     pub fn builtin_variables(&self) -> Vec<String> {
         let fixed = BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned());
         let fixed = fixed.chain(matches!(self.run, Run::Package { .. }).then(|| PACKAGE.to_owned()));
+        let fixed = fixed.chain(self.run.is_sandboxed().then(|| IP.to_owned()));
         let own = self.ports.keys().map(port_variable).chain(self.volumes.keys().map(volume_variable));
         fixed.chain(own).chain(self.files.keys().map(|path| file_variable(path))).collect()
     }
@@ -128,6 +145,7 @@ pub fn replica_variables(
     let mut given: BTreeMap<String, String> =
         BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned()).zip(values).collect();
     given.extend(context.package.map(|directory| (PACKAGE.to_owned(), directory.to_owned())));
+    given.extend(unit.run.is_sandboxed().then(|| (IP.to_owned(), context.ip.to_owned())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {
@@ -271,6 +289,7 @@ mod tests {
             index: ReplicaIndex::new(3),
             node: &service,
             address: "10.0.0.1",
+            ip: "10.0.0.1",
             revision: &revision,
             ports: &BTreeMap::from([(name("raft-rpc"), 7000)]),
             endpoints: "/endpoints",

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Name};
 
-/// A persistent volume of one replica.
+/// A persistent volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volume {
@@ -14,6 +14,10 @@ pub struct Volume {
     /// The storage backend.
     #[serde(skip_serializing_if = "VolumeSource::is_host")]
     pub source: VolumeSource,
+    /// The name of a local volume that all replicas and jobs of the namespace share if they name it. They run on one node. Without
+    /// it, each replica has its own volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Name>,
 }
 
 /// A name for a service's local volumes that is independent of the service's name.

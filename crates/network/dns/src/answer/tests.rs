@@ -14,7 +14,7 @@ fn label(text: &str) -> Label {
     Label::new(text).unwrap()
 }
 
-fn endpoint(index: u32, address: &str) -> Endpoint {
+pub(crate) fn endpoint(index: u32, address: &str) -> Endpoint {
     let ports = BTreeMap::from([(label("http"), 8000 + u16::try_from(index).unwrap())]);
     Endpoint {
         index: ReplicaIndex::new(index),
@@ -39,7 +39,7 @@ fn zone(replicas: u32) -> Zone {
     zone
 }
 
-fn query(name: &str, rtype: Rtype, size: Option<u16>) -> Vec<u8> {
+pub(crate) fn query(name: &str, rtype: Rtype, size: Option<u16>) -> Vec<u8> {
     let mut builder = Builder::new_vec();
     builder.header_mut().set_id(7);
     builder.header_mut().set_rd(true);
@@ -58,7 +58,7 @@ fn query(name: &str, rtype: Rtype, size: Option<u16>) -> Vec<u8> {
 }
 
 const CONTEXT: QueryContext =
-    QueryContext { transport: Transport::Udp, rotation: 0, recursive: false, client: Client::Local };
+    QueryContext { transport: Transport::Udp, rotation: 0, recursive: false, not_public: true, client: Client::Local };
 
 fn answer_to(zone: &Zone, query: &[u8], context: QueryContext) -> Vec<u8> {
     let mut out = Vec::new();
@@ -67,7 +67,7 @@ fn answer_to(zone: &Zone, query: &[u8], context: QueryContext) -> Vec<u8> {
 }
 
 /// Returns the response code of an answer, and its records as text.
-fn response(bytes: &[u8]) -> (Rcode, Vec<String>) {
+pub(crate) fn response(bytes: &[u8]) -> (Rcode, Vec<String>) {
     let message = Message::from_octets(bytes).unwrap();
     let records = message.answer().unwrap().limit_to::<AllRecordData<_, _>>();
     (message.header().rcode(), records.map(|record| record.unwrap().data().to_string()).collect())
@@ -117,6 +117,41 @@ fn resolves_service_and_replica_names() {
     ] {
         assert_eq!(find(name, Rtype::A), (Rcode::NXDOMAIN, Vec::new()), "{name}");
     }
+}
+
+#[test]
+fn network_records_win_until_they_are_replaced() {
+    let records = |address: &str, aliases: &[&str]| crate::ServiceRecords {
+        virtual_address: address.parse().ok(),
+        aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
+        replicas: [(ReplicaIndex::new(4), [10, 64, 1, 4].into())].into(),
+        ..Default::default()
+    };
+    let find = |zone: &Zone, name| response(&answer_to(zone, &query(name, Rtype::A, None), CONTEXT)).1;
+    let mut zone = zone(1);
+    zone.set_records(BTreeMap::from([
+        ("web".parse().unwrap(), records("10.79.0.1", &["Front_End"])),
+        ("bank/db".parse().unwrap(), records("10.79.0.2", &["sql.example.test", "ledger"])),
+    ]));
+    zone.set(&"bank/db".parse().unwrap(), &[endpoint(0, "10.1.0.0")]);
+    for (name, address) in [
+        ("web.icefield", "10.79.0.1"),
+        ("front_end.shop.icefield", "10.79.0.1"),
+        ("db.icefield", "10.79.0.2"),
+        ("sql.example.test.bank.icefield", "10.79.0.2"),
+        ("4.web.icefield", "10.64.1.4"),
+        ("web-4.icefield", "10.64.1.4"),
+        ("db-4.db.icefield", "10.64.1.4"),
+        ("db-4.ledger.bank.icefield", "10.64.1.4"),
+    ] {
+        assert_eq!(find(&zone, name), [address], "{name}");
+    }
+    assert!(find(&zone, "ledger.icefield").is_empty(), "an alias stays in its namespace");
+    assert_eq!(zone.take_queried().len(), 2);
+    zone.set_records(BTreeMap::new());
+    assert_eq!(find(&zone, "web.icefield"), ["10.0.0.0"]);
+    assert_eq!(find(&zone, "db.icefield"), ["10.1.0.0"]);
+    assert!(find(&zone, "front_end.icefield").is_empty());
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::core::{CheckKind, CheckResult};
 use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
+use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
 use crate::servers::AckedHeartbeat;
 use crate::volumes::{Oversized, Scan};
@@ -47,6 +48,10 @@ pub(crate) enum AgentEvent {
     FirewallChanged(FirewallState),
     /// The error from registering the agent in `resolv.conf`; `None` once that succeeds again.
     ResolvConfChanged(Option<String>),
+    /// The datapath of the cluster network was updated, or the update failed.
+    NetworkChanged(NetworkStatus),
+    /// The node is now behind NAT (true), or reachable again.
+    NatChanged(bool),
     /// The mesh state has changed.
     MeshChanged(MeshState),
     /// A log sink worker has reported its delivery status.
@@ -68,10 +73,13 @@ impl AgentLoop {
             AgentEvent::Run(event) => {
                 self.on_run_event(event);
                 self.update_mesh();
+                self.update_network();
             }
             AgentEvent::VolumesMeasured(oversized) => self.volume_scans.oversized = oversized,
             AgentEvent::FirewallChanged(state) => self.on_firewall_changed(state),
             AgentEvent::ResolvConfChanged(problem) => self.resolv_conf_problem = problem,
+            AgentEvent::NetworkChanged(status) => self.on_network_changed(status),
+            AgentEvent::NatChanged(behind_nat) => self.network.link.behind_nat = behind_nat,
             AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),

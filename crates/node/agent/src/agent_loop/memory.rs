@@ -70,5 +70,8 @@ fn describe(run: &Run) -> String {
         Some((name, pid)) => format!("process {name} ({pid}) was OOM-killed"),
         None => "a process was OOM-killed".to_owned(),
     };
-    format!("{killed}: out of memory (limit {}); raise the memory limit", run.spec.memory)
+    match run.spec.max_memory() {
+        Some(limit) => format!("{killed}: out of memory (limit {limit}); raise the memory limit"),
+        None => format!("{killed}: its node ran out of memory; reserve more memory"),
+    }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
 use icefield_runtime::data::{DataDir, access, record};
-use icefield_runtime::driver::bridge_address;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
 
@@ -157,6 +156,9 @@ impl AgentLoop {
             if mesh.involves(&id.service) {
                 let own = local.entry(id.service.clone()).or_default();
                 own.directories.insert(self.launcher.dirs.replica(id).root().to_owned());
+                if address_book.is_redirected {
+                    own.containers.extend(replica.ip);
+                }
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
                     own.ports.extend(tcp_ports(node_config, id, replica));
@@ -216,7 +218,7 @@ impl AgentLoop {
             if let Some(own) = config.local.get_mut(&id.service)
                 && config.is_redirected
             {
-                own.containers.extend(bridge_address(&run.dirs));
+                own.containers.extend(incarnation.ip);
             }
         }
         self.exclude_host_ports(&mut input, before.as_ref());

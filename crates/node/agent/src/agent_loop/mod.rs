@@ -7,6 +7,7 @@ mod foreign_ports;
 mod log_sinks;
 mod memory;
 mod mesh;
+mod network;
 mod preparations;
 mod renderer;
 mod replicas;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 
 use icefield_cgroup::Cgroups;
 use icefield_clock::ClockMonitor;
-use icefield_plan::Generation;
+use icefield_plan::{Generation, NodeLink};
 use icefield_runtime::data::private;
 use icefield_runtime::driver::shut_down_drivers;
 use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
@@ -39,6 +40,7 @@ use self::firewall::NodeFirewall;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{OomChecks, watch_memory};
 use self::mesh::NodeMesh;
+use self::network::NetworkHandle;
 use self::renderer::{RenderedFiles, Renderer};
 use self::requirements::Requirements;
 use self::runs::Runs;
@@ -82,6 +84,7 @@ pub(crate) struct AgentLoop {
     log_sinks: LogSinks,
     system: NodeSystem,
     mesh: NodeMesh,
+    network: NetworkHandle,
     firewall: Option<NodeFirewall>,
     resolv_conf_problem: Option<String>,
     holds: VolumeHolds,
@@ -90,7 +93,7 @@ pub(crate) struct AgentLoop {
     copies: Copies,
     collector: Arc<MetricsCollector>,
     clock: Option<ClockMonitor>,
-    /// Watches service endpoints, if this agent serves DNS. `None` once the loop has spawned it.
+    /// Watches service endpoints. `None` once the loop has spawned it.
     discovery: Option<Discovery>,
     tasks: Tasks,
     events: mpsc::UnboundedReceiver<AgentEvent>,
@@ -111,7 +114,7 @@ impl AgentLoop {
         config: AgentConfig,
         launcher: Launcher,
         generation: GenerationSelector,
-        discovery: Option<Discovery>,
+        (discovery, link): (Discovery, NodeLink),
         activation: Option<Activation>,
         collector: MetricsCollector,
         clock: Option<ClockMonitor>,
@@ -137,6 +140,7 @@ impl AgentLoop {
             log_sinks: LogSinks::new(launcher.dirs.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.dirs),
+            network: NetworkHandle::new(link, &launcher.drivers),
             firewall: config.host.firewall.then(NodeFirewall::default),
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
@@ -145,7 +149,7 @@ impl AgentLoop {
             copies: Copies::new(store, config.security.clone(), sender.clone()),
             collector: Arc::new(collector),
             clock,
-            discovery,
+            discovery: Some(discovery),
             tasks: Tasks::new(sender),
             events,
             stopping: false,
@@ -282,6 +286,7 @@ impl AgentLoop {
         self.generation.begin(self.now());
         let had_mesh = !self.mesh.published.borrow().is_empty();
         self.plan_mesh();
+        self.plan_network();
         if let Some(node_config) = self.generation.node_config() {
             self.copies.sync(&node_config.fetches);
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
@@ -395,8 +400,13 @@ impl AgentLoop {
         }
         self.remove_mesh();
         private::clear(&self.launcher.dirs);
+        let datapath = Arc::clone(&self.network.datapath);
         let dirs = self.launcher.dirs.clone();
-        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&dirs)).await;
+        let _ = tokio::task::spawn_blocking(move || {
+            datapath.shut_down();
+            shut_down_drivers(&dirs);
+        })
+        .await;
     }
 
     /// Shuts down and leaves the replicas for the next agent to adopt. The singletons' lease is extended to cover the restart.

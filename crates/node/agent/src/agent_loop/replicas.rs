@@ -50,8 +50,14 @@ impl AgentLoop {
             self.state.failures(id),
             self.collector.state().span(id),
         );
-        let spec =
-            self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
+        let spec = self.launcher.prepare(
+            node_config,
+            id,
+            incarnation,
+            (&self.requirements.secrets, files),
+            self.network.attachment(id),
+            parameters,
+        )?;
         self.runs.start(spec, self.launcher.dirs.replica(id), template_revision, &mut self.tasks);
         Ok(())
     }
@@ -75,7 +81,7 @@ impl AgentLoop {
         let Some(node_config) = self.generation.node_config() else { return false };
         let (Some(replica), Some(planned)) = (node_config.replicas.get(id), node_config.unit(id)) else { return false };
         let mut names = replica.ports.iter().filter(|(_, number)| **number == port).map(|(name, _)| name);
-        names.any(|name| planned.unit.ports.get(name) == Some(&Port::Dynamic)) && !self.runs.is_port_in_use(port)
+        names.any(|name| planned.unit.host_ports().get(name) == Some(&Port::Dynamic)) && !self.runs.is_port_in_use(port)
     }
 
     pub(super) fn on_run_event(&mut self, TaggedRunEvent { id, run: number, event }: TaggedRunEvent) {
@@ -106,7 +112,7 @@ impl AgentLoop {
             RunEvent::Exited(mut outcome, exit) => {
                 if let Outcome::OutOfMemory { limit } = &mut outcome {
                     // Its supervisor knows only the limit that it began with.
-                    *limit = run.spec.memory;
+                    *limit = run.spec.max_memory();
                     self.sizes.record_oom_kill(&id, run, now);
                 }
                 tracing::info!(replica = %id, "{outcome}");

@@ -22,7 +22,12 @@ impl AgentLoop {
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
         }
         let problems = self.problems();
+        link.watch_services(
+            self.requirements.endpoints.revisions().keys().chain(&self.network.status.services).cloned().collect(),
+        );
         link.publish(Report {
+            link: self.network.link.clone(),
+            network_error: self.network.error().cloned().map(Line::from),
             generation: self.generation.number(),
             replicas,
             endpoints: self.requirements.endpoints.revisions().clone(),

@@ -95,7 +95,7 @@ impl Requirements {
         if let Some(reason) = self.closures.blocked_reason(unit, system) {
             return Some(reason);
         }
-        if unit.files.is_empty() && unit.secret_env.is_empty() {
+        if unit.files.is_empty() && unit.secret_variables().next().is_none() {
             return None;
         }
         if let Err(error) = self.secrets.values_for(unit) {
@@ -121,6 +121,10 @@ impl AgentLoop {
         waiting.extend(self.runs.waiting_for_termination(node_config, &self.teams));
         waiting.extend(self.runs.waiting_for_ports(node_config));
         waiting.extend(self.waiting_for_volumes());
+        self.update_network();
+        for (id, reason) in self.waiting_for_network(node_config) {
+            waiting.entry(id).or_insert(reason);
+        }
         if node_config.mesh.is_some() {
             for id in node_config.replicas.keys() {
                 if let Some(reason) =

@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The state of in-place resizing.
 #[derive(Debug, Default)]
 pub(super) struct ResizeState {
-    /// Recently OOM-killed replicas, each with its limit and the time.
+    /// Recently OOM-killed replicas, each with its memory request and the time.
     killed: BTreeMap<ReplicaId, (Bytes, Moment)>,
     /// The time of the next resize check.
     due: Option<Moment>,
@@ -86,10 +86,9 @@ impl AgentLoop {
 /// Updates a run's limits, and then its record. If the agent crashes in between, the next one repeats both.
 fn resize(run: &mut Run, groups: &Cgroups, from: Size, to: Size) -> std::io::Result<()> {
     let mut spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
-    let overhead = spec.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
-    groups.resize(&spec.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;
+    groups.resize(&spec.groups, to.cpu, spec.max_cgroup_memory())?;
     if let Some(units) = &mut spec.units {
-        units.resize(from, to)?;
+        units.resize(from, to, spec.memory_limit)?;
     }
     record::write(&run.dirs.run(), &spec, Durability::ThisBoot).map_err(std::io::Error::other)?;
     run.spec = Arc::new(spec);

@@ -344,7 +344,7 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
 async fn check_ports(replica: &CheckedReplica) -> CheckResult {
     for (port, _) in replica.spec.tcp_ports() {
         if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
-            return CheckResult::Failed(format!("port {port}: {reason}; is its number listed in `publish`?"));
+            return CheckResult::Failed(format!("port {port}: {reason}"));
         }
     }
     CheckResult::Passed

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
+use icefield_dns::Forward;
 use icefield_plan::GenerationNumber;
 use icefield_runtime::process::boot_id;
 use icefield_runtime::time::{Alarm, Uptime};
@@ -20,10 +21,12 @@ use tracing::Instrument;
 use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
+use crate::discovery::Discovery;
 use crate::exchange::Exchange;
 use crate::host::{FirewallReconciler, block_metadata_service, maintain_nameserver_entry};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
+use crate::network::{NatDetector, NetworkReconciler, NetworkWatcher};
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationWatcher, Heartbeats, NodeWatcher, Report, Servers, refresh_server_list};
 use crate::{session, usage, volumes};
@@ -65,8 +68,12 @@ impl ServerLink {
 
     /// Publishes the state of the node to the servers.
     pub(super) fn publish(&self, report: Report) {
-        set(&self.used, report.endpoints.keys().cloned().collect());
         set(&self.report, report);
+    }
+
+    /// Sets the services whose endpoints the replicas and the cluster network need.
+    pub(super) fn watch_services(&self, services: BTreeSet<ServiceName>) {
+        set(&self.used, services);
     }
 
     /// Publishes the agent's current generation number.
@@ -183,7 +190,7 @@ impl AgentLoop {
             link.spawn(serve_metrics(listener, Arc::clone(&self.collector)));
         }
         if let Some(discovery) = self.discovery.take() {
-            link.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
+            self.connect_network(&servers, &mut link, discovery, api);
         }
         let limits = volumes::watch_limits(dirs.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
         link.spawn(limits.map(drop));
@@ -196,6 +203,49 @@ impl AgentLoop {
         let router = router.merge(crate::metrics::router(Arc::clone(&self.collector)));
         link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, sends)));
         link
+    }
+
+    /// Spawns the tasks of service discovery and of the cluster network.
+    fn connect_network(&self, servers: &Servers, link: &mut ServerLink, discovery: Discovery, api: SocketAddr) {
+        let dirs = &self.launcher.dirs;
+        let node = &self.config.node;
+        let dns = self.config.dns.as_ref();
+        let watcher = NetworkWatcher {
+            servers: servers.clone(),
+            node: node.clone(),
+            file: dirs.network().join("view.json"),
+            retry: self.config.timings.retry,
+        };
+        let reconciler = NetworkReconciler {
+            dirs: dirs.clone(),
+            datapath: Arc::clone(&self.network.datapath),
+            local: self.network.local.subscribe(),
+            ready: discovery.ready_endpoints(),
+            agent_port: api.port(),
+            zone: discovery.zone(),
+            dns: dns.map(|dns| dns.listen),
+            forward: dns.map_or_else(|| Forward::ResolvConf("/etc/resolv.conf".into()), |dns| dns.forward.clone()),
+        };
+        link.spawn(reconciler.run(watcher, self.tasks.events()));
+
+        let serves_dns = dns.is_some();
+        let mut local = self.network.local.subscribe();
+        let discover = discovery.run(servers.clone(), self.mesh.published.subscribe(), link.used.subscribe());
+        link.spawn(async move {
+            if serves_dns || local.wait_for(Option::is_some).await.is_ok() {
+                discover.await;
+            }
+        });
+
+        if self.config.security.keyring().is_some() && !self.network.link.user_mode {
+            let detector = NatDetector {
+                servers: servers.clone(),
+                node: node.clone(),
+                dirs: dirs.clone(),
+                behind_nat: self.network.link.behind_nat,
+            };
+            link.spawn(detector.run(self.tasks.events()));
+        }
     }
 
     /// Spawns the tasks that manage the host's configuration.

@@ -1,11 +1,11 @@
 //! Reconciles the volumes on disk with the node config, and keeps replicas from running without theirs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
-use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId, VolumeId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Unit};
@@ -93,8 +93,15 @@ impl AgentLoop {
     /// Determines which replicas must stay stopped, for example while their volumes are copied.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
-        for send in self.generation.node_config().into_iter().flat_map(|node_config| node_config.sends.values()) {
-            held.insert(send.replica.clone(), format!("waiting for its volumes to be copied to {}", send.to));
+        if let Some(node_config) = self.generation.node_config() {
+            for (id, reason) in held.clone() {
+                held.extend(sharing_with(node_config, &id).map(|user| (user.clone(), reason.clone())));
+            }
+            for (volume, send) in &node_config.sends {
+                let reason = format!("waiting for its volumes to be copied to {}", send.to);
+                let users = users_of(node_config, *volume).cloned().chain(send.owner.replica());
+                held.extend(users.map(|user| (user, reason.clone())));
+            }
         }
         for (id, key) in &self.volume_scans.oversized.stopped {
             held.insert(
@@ -110,14 +117,38 @@ impl AgentLoop {
         let Some(node_config) = self.generation.node_config() else {
             return self.holds.set_volumes(NodeVolumes::default());
         };
-        let sends = node_config.sends.iter().map(|(id, send)| {
-            (*id, OutgoingVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) })
-        });
+        let is_unused = |volume: VolumeId| {
+            let lock = self.launcher.dirs.volume(volume).lock();
+            // A user that has left the node config may still be stopping.
+            let is_locked = self
+                .runs
+                .iter()
+                .any(|(id, run)| run.spec.locks.contains(&lock) && self.state.runs(id, &run.spec.incarnation.revision));
+            !is_locked && users_of(node_config, volume).all(|user| self.state.is_quiesced(user))
+        };
+        let sends = node_config
+            .sends
+            .iter()
+            .map(|(id, send)| (*id, OutgoingVolume { send: send.clone(), is_quiesced: is_unused(*id) }));
         let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
+        let attempts: Vec<_> = node_config
+            .replicas
+            .iter()
+            .filter(|(id, replica)| !is_service(id) && self.state.runs(id, &replica.revision))
+            .collect();
         let with_volumes =
             node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
         let replicas = with_volumes.map(|(id, replica)| {
-            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_quiesced: self.state.is_quiesced(id) })
+            // Two keys can mean the same shared volume.
+            let mut seen = BTreeSet::new();
+            let mut ids = replica.volume_ids();
+            ids.retain(|_, volume| seen.insert(*volume));
+            let is_quiesced = self.state.is_quiesced(id) && seen.into_iter().all(is_unused);
+            let mut jobs = attempts
+                .iter()
+                .filter(|(_, attempt)| attempt.volumes.values().any(|used| ids.values().any(|id| *id == used.id)));
+            let job = jobs.next().map(|(attempt, _)| attempt.service.clone());
+            (id.clone(), ReplicaVolumes { ids, is_quiesced, job })
         });
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
     }
@@ -150,7 +181,8 @@ impl AgentLoop {
         }
         let lock = self.launcher.dirs.volume(planned.id).lock();
         let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
-        let (other, _) = others.find(|(_, run)| run.spec.locks.contains(&lock))?;
+        let (other, _) =
+            others.find(|(_, run)| run.spec.locks.contains(&lock) && !run.spec.is_of_shared_volume(&lock))?;
         waits(&format_args!("{other} still uses the volume"))
     }
 
@@ -173,10 +205,25 @@ impl AgentLoop {
 fn desired_volumes(node_config: &NodeConfig) -> Vec<DesiredVolume> {
     let mut desired = Vec::new();
     for (id, replica) in &node_config.replicas {
+        let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
         for (key, planned) in &replica.volumes {
-            let owner = VolumeOwner::of(id, node_config.unit(id).is_some_and(|planned| planned.unit.once));
-            desired.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
+            let (owner, key) = VolumeOwner::of(id, unit.once).resolve(unit, key);
+            desired.push(DesiredVolume { planned: planned.clone(), owner, key });
         }
     }
     desired
+}
+
+fn users_of(node_config: &NodeConfig, volume: VolumeId) -> impl Iterator<Item = &ReplicaId> {
+    let users = node_config
+        .replicas
+        .iter()
+        .filter(move |(_, replica)| replica.volumes.values().any(|planned| planned.id == volume));
+    users.map(|(id, _)| id)
+}
+
+/// Returns the replicas that use any local volume of `id`.
+fn sharing_with<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> impl Iterator<Item = &'a ReplicaId> {
+    let volumes = node_config.replicas.get(id).into_iter().flat_map(|replica| replica.volumes.values());
+    volumes.flat_map(|planned| users_of(node_config, planned.id))
 }

@@ -28,6 +28,8 @@ pub(crate) enum InitialState {
     Starting { incarnation: Incarnation, grace: Millis, drain: Millis, restarts: u32, failures: u32 },
     /// Its process exited while the agent was down. `once` is true for a job, which must not be restarted.
     Exited { incarnation: Incarnation, restarts: u32, failures: u32, exit_reason: String, exit: Exit, once: bool },
+    /// The machine has rebooted since the process of this service's replica was started.
+    Rebooted { incarnation: Incarnation, restarts: u32, exit_reason: String },
     /// Only the directory of the replica exists, without usable records.
     NoRecord,
 }

@@ -40,6 +40,8 @@ pub(super) struct Replica {
     policy: RestartPolicy,
     /// The exit reason of the last process, or the error that kept it from starting.
     last_exit: Option<String>,
+    /// True if the last process exited by itself with status 0.
+    exited_cleanly: bool,
     /// The progress of a job, which runs only once. `None` for a job that has not begun, and for all other replicas.
     job: Option<JobProgress>,
     /// The last reported state and its transition time.
@@ -98,6 +100,7 @@ impl Replica {
             crash_loop: CrashLoop::default(),
             policy: RestartPolicy::default(),
             last_exit: None,
+            exited_cleanly: false,
             job: None,
             reported: (ReplicaState::Starting, now),
         }
@@ -106,7 +109,7 @@ impl Replica {
     pub(super) fn from_initial_state(found: InitialState, now: Moment) -> Self {
         let crashes = match &found {
             InitialState::Starting { failures, .. } | InitialState::Exited { failures, .. } => *failures,
-            InitialState::Running { .. } | InitialState::NoRecord => 0,
+            InitialState::Running { .. } | InitialState::Rebooted { .. } | InitialState::NoRecord => 0,
         };
         let new = Self { crash_loop: CrashLoop::from_failure_count(crashes), ..Self::new(now) };
         match found {
@@ -132,16 +135,23 @@ impl Replica {
                 let backoff = Backoff::from_failure_count(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, ..new }
             }
+            // A shutdown is neither a failure nor a completion, so the restart policy does not apply.
+            InitialState::Rebooted { incarnation, restarts, exit_reason } => {
+                let restarts = restarts.saturating_add(1);
+                Self { incarnation: Some(incarnation), restarts, last_exit: Some(exit_reason), ..new }
+            }
             InitialState::Exited { incarnation, exit_reason, exit, once: true, .. } => {
                 let job = Some(JobProgress::Done(exit));
                 Self { incarnation: Some(incarnation), last_exit: Some(exit_reason), job, ..new }
             }
-            InitialState::Exited { incarnation, restarts, failures, exit_reason, .. } => {
+            InitialState::Exited { incarnation, restarts, failures, exit_reason, exit, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
                 let mut backoff = Backoff::from_failure_count(failures);
                 backoff.fail(false, &RestartPolicy::default());
-                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(exit_reason), ..new }
+                let last_exit = Some(exit_reason);
+                let exited_cleanly = exit.code == Some(0);
+                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit, exited_cleanly, ..new }
             }
         }
     }
@@ -152,6 +162,7 @@ impl Replica {
                 ReplicaState::Completed
             }
             Phase::Down { .. } if self.is_done() => ReplicaState::Failed,
+            Phase::Down { due: None, failed: false } if self.exited_cleanly => ReplicaState::Completed,
             Phase::Down { failed: true, .. } => ReplicaState::Failed,
             Phase::Down { failed: false, .. } | Phase::Starting { retry_cancel_at: None } => ReplicaState::Starting,
             Phase::Starting { retry_cancel_at: Some(_) } => ReplicaState::Stopping,
@@ -244,10 +255,18 @@ impl Replica {
         }
     }
 
-    /// Applies the restart policy of the current incarnation's `unit`. A replica that has reached its restart limit stays down until it
-    /// gets a new incarnation.
+    /// Applies the restart policy of the current incarnation's `unit`. A replica that has completed or reached its restart limit stays
+    /// down until it gets a new incarnation.
     pub(super) fn apply_restart_policy(&mut self, unit: &Unit) {
         self.policy = unit.restart;
+        if self.exited_cleanly
+            && self.policy.allows_completion()
+            && matches!(self.phase, Phase::Down { failed: true, .. })
+        {
+            self.phase = Phase::Down { due: None, failed: false };
+            // The exit was counted as a restart before the policy was known.
+            self.restarts = self.restarts.saturating_sub(1);
+        }
         if let Phase::Down { due: due @ Some(_), failed: true } = &mut self.phase
             && !unit.once
             && self.policy.is_exhausted(self.backoff.failures())
@@ -278,6 +297,7 @@ impl Replica {
         self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
         self.must_restart = false;
+        self.exited_cleanly = false;
         self.phase = Phase::Starting { retry_cancel_at: None };
     }
 
@@ -335,7 +355,8 @@ impl Replica {
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
             }
-            (Event::Exited { exit_reason, .. }, Phase::Up { checks, .. }) => {
+            (Event::Exited { exit_reason, exit }, Phase::Up { checks, .. }) => {
+                self.exited_cleanly = exit.code == Some(0);
                 let health = &checks.readiness;
                 if health.healthy_for(now).is_some_and(|time| time >= timings.reset_backoff_after) {
                     self.backoff.reset();
@@ -394,5 +415,7 @@ impl Replica {
 /// Returns the drain period for replicas of `unit`. It is zero without ports, since there are no callers, and for jobs, which are not in
 /// service discovery.
 pub(crate) fn drain(unit: &Unit) -> Millis {
-    if unit.ports.is_empty() || unit.once { Millis::default() } else { unit.drain }
+    // A replica with its own address may serve ports that it has not declared.
+    let may_serve = !unit.ports.is_empty() || unit.run.has_own_network();
+    if !may_serve || unit.once { Millis::default() } else { unit.drain }
 }

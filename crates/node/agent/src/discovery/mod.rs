@@ -6,4 +6,4 @@ mod queried;
 mod zone;
 
 pub(crate) use endpoint_files::{EndpointFiles, used_services};
-pub(crate) use zone::Discovery;
+pub(crate) use zone::{Discovery, ReadyEndpoints};

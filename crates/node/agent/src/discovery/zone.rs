@@ -23,6 +23,9 @@ use crate::Timings;
 use crate::mesh::{MeshTargets, virtual_endpoints};
 use crate::servers::{Servers, retry_delay};
 
+/// The ready replicas of each service whose endpoints are known.
+pub(crate) type ReadyEndpoints = BTreeMap<ServiceName, Vec<Endpoint>>;
+
 /// Watches service endpoints and updates the DNS zone. In a large cluster, it watches only the services that are queried.
 #[derive(Debug)]
 pub(crate) struct Discovery {
@@ -30,6 +33,7 @@ pub(crate) struct Discovery {
     timings: Timings,
     zone: Arc<RwLock<Zone>>,
     known: KnownEndpoints,
+    ready: watch::Sender<ReadyEndpoints>,
     names: HostNames,
     /// The virtual addresses of mesh services.
     mesh: Arc<MeshTargets>,
@@ -81,6 +85,7 @@ impl Discovery {
             dirs: dirs.clone(),
             timings,
             zone,
+            ready: watch::Sender::new(known.services.clone()),
             known,
             names,
             mesh: Arc::default(),
@@ -93,6 +98,11 @@ impl Discovery {
     /// Returns the DNS zone, which [`Discovery::run`] updates.
     pub(crate) fn zone(&self) -> Arc<RwLock<Zone>> {
         Arc::clone(&self.zone)
+    }
+
+    /// Returns the endpoints, which [`Discovery::run`] updates.
+    pub(crate) fn ready_endpoints(&self) -> watch::Receiver<ReadyEndpoints> {
+        self.ready.subscribe()
     }
 
     /// Watches the endpoints forever. `used` are the services whose endpoints the replicas get in files.
@@ -249,7 +259,15 @@ impl Discovery {
         let unused =
             self.names.replace(before.as_deref().unwrap_or_default(), endpoints.as_deref().unwrap_or_default());
         unused.iter().for_each(|name| zone.set_host(name, Vec::new()));
-        before != endpoints
+        let has_changed = before != endpoints;
+        self.ready.send_if_modified(|ready| {
+            match endpoints {
+                Some(endpoints) => ready.insert(service.clone(), endpoints),
+                None => ready.remove(service),
+            };
+            has_changed
+        });
+        has_changed
     }
 
     fn set_mesh(&mut self, mesh: Arc<MeshTargets>) {

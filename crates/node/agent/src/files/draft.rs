@@ -211,6 +211,7 @@ mod tests {
             index: ReplicaIndex::new(3),
             node: &service,
             address: "10.0.0.1",
+            ip: "10.0.0.1",
             revision: &revision,
             ports: &BTreeMap::new(),
             endpoints: "/e",

@@ -99,6 +99,7 @@ mod tests {
             cluster: "shop".parse().unwrap(),
             node: "n1".parse().unwrap(),
             address: "n1".into(),
+            network: None,
             system: "x86_64-linux".into(),
             base: None,
             nixos: None,

@@ -151,6 +151,7 @@ mod tests {
             cluster: name("shop"),
             node: name("n1"),
             address: address.into(),
+            network: None,
             system: "x86_64-linux".into(),
             base: None,
             nixos: None,
@@ -245,6 +246,7 @@ mod tests {
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),
+                ip: None,
                 ports: BTreeMap::new(),
                 volumes: BTreeMap::new(),
                 restart: 0,

@@ -14,7 +14,8 @@ use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::SERVICE_UIDS;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::Drivers;
-use icefield_spec::{Name, Protocols};
+use icefield_spec::{ClusterNetwork, Name, Protocols};
+use ipnet::Ipv4Net;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -52,6 +53,8 @@ pub(crate) struct NodePorts {
     public: PortSets,
     /// The ports of running replicas.
     running: BTreeSet<u16>,
+    /// The range of the cluster network.
+    cluster: Option<Ipv4Net>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,12 +81,12 @@ impl PortSets {
 impl NodePorts {
     /// Collects the ports of `node_config`. Those of `running` replicas that it no longer has are private.
     pub(crate) fn of(node_config: &NodeConfig, running: impl Iterator<Item = u16>) -> Self {
-        let mut ports = Self::default();
+        let mut ports = Self { cluster: node_config.network.map(|network| network.range), ..Self::default() };
         for (id, replica) in &node_config.replicas {
             let Some(planned) = node_config.unit(id) else { continue };
             let protocols = planned.unit.port_protocols();
             for (name, port) in &replica.ports {
-                let sets = if planned.unit.public.contains(name) { &mut ports.public } else { &mut ports.private };
+                let sets = if planned.unit.is_public(name) { &mut ports.public } else { &mut ports.private };
                 sets.insert(*port, protocols.get(name).copied().unwrap_or(Protocols::Both));
             }
         }
@@ -246,7 +249,7 @@ async fn resolve(hosts: &[String]) -> BTreeSet<IpAddr> {
 }
 
 /// Returns the script that replaces the table in one transaction.
-fn rules(NodePorts { private, public, .. }: &NodePorts, peers: &BTreeSet<IpAddr>) -> String {
+fn rules(NodePorts { private, public, cluster, .. }: &NodePorts, peers: &BTreeSet<IpAddr>) -> String {
     let sets = [
         set("peers_v4", "ipv4_addr", peers.iter().filter(|peer| peer.is_ipv4())),
         set("peers_v6", "ipv6_addr", peers.iter().filter(|peer| peer.is_ipv6())),
@@ -257,7 +260,11 @@ fn rules(NodePorts { private, public, .. }: &NodePorts, peers: &BTreeSet<IpAddr>
     ]
     .join("\n");
     let users = format!("{}-{}", SERVICE_UIDS.start(), SERVICE_UIDS.end());
-    // `inbound` comes before the address translation by which Podman forwards ports to containers.
+    // The kernel's WireGuard sends an encrypted packet as the user who has sent its content.
+    let wireguard = ClusterNetwork::WIREGUARD_PORT;
+    // The cluster network's own table applies the policy, and drops forged addresses.
+    let [from_cluster, to_cluster] =
+        ["saddr", "daddr"].map(|side| cluster.map(|range| format!("ip {side} {range} accept")).unwrap_or_default());
     format!(
         r#"table inet {FIREWALL_TABLE}
         delete table inet {FIREWALL_TABLE}
@@ -267,8 +274,7 @@ fn rules(NodePorts { private, public, .. }: &NodePorts, peers: &BTreeSet<IpAddr>
                 type filter hook prerouting priority -150
                 ct state established,related accept
                 iif lo accept
-                iifname "podman*" accept
-                iifname "cni-podman*" accept
+                {from_cluster}
                 ip saddr @peers_v4 accept
                 ip6 saddr @peers_v6 accept
                 tcp dport @private_tcp fib daddr type local drop
@@ -277,8 +283,8 @@ fn rules(NodePorts { private, public, .. }: &NodePorts, peers: &BTreeSet<IpAddr>
             chain responses {{
                 type filter hook output priority 0
                 oif lo accept
-                oifname "podman*" accept
-                oifname "cni-podman*" accept
+                {to_cluster}
+                udp sport {wireguard} accept
                 ip daddr @peers_v4 accept
                 ip6 daddr @peers_v6 accept
                 tcp flags & (syn | ack) == syn | ack tcp sport != @public_tcp meta skuid {users} drop

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_datapath::REPLICA_INTERFACE_PREFIX;
 use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
 use icefield_runtime::driver::Drivers;
 use icefield_spec::CLOUD_METADATA_NETWORKS;
@@ -52,8 +53,7 @@ fn rules(is_blocked: bool) -> String {
             }}
             chain containers {{
                 type filter hook forward priority -1
-                iifname "podman*" jump of_services
-                iifname "cni-podman*" jump of_services
+                iifname "{REPLICA_INTERFACE_PREFIX}*" jump of_services
             }}
         }}
         "#

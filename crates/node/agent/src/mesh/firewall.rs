@@ -3,19 +3,17 @@ use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 
-use icefield_runtime::network::netlink;
+use icefield_datapath::{Netlink, REPLICA_INTERFACE_PREFIX, Route};
 use icefield_spec::{Mesh, MeshConfig};
 
 use super::MeshInput;
 use super::addresses::REDIRECTED_RANGE;
 use crate::nftables;
 
-/// The statements that delete the table `icefield_mesh` of a family, whether it exists or not.
-fn deletion(family: &str) -> String {
-    format!("table {family} icefield_mesh\ndelete table {family} icefield_mesh\n")
-}
+/// The statements that delete the table, whether it exists or not.
+const DELETION: &str = "table inet icefield_mesh\ndelete table inet icefield_mesh\n";
 
-/// The nftables tables of the mesh. All methods block.
+/// The nftables table of the mesh. All methods block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Firewall {
     /// The path of `nft`.
@@ -23,31 +21,17 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// Replaces the tables atomically. `proxy` is the proxy's UID.
+    /// Replaces the table atomically. `proxy` is the proxy's UID.
     pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
-        netlink::add_loopback_route(REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix)?;
-        self.run(&rules(input, proxy))?;
-        let containers = match protected_containers(&input.config) {
-            Some(containers) if input.is_enforcing => containers,
-            _ => {
-                // The kernel may have no tables for bridges, and then there is none to delete.
-                return self.run(&deletion("bridge")).or(Ok(()));
-            }
-        };
-        // Packets between two containers do not leave their bridge, so the other table does not see them.
-        self.run(&format!(
-            "{}table bridge icefield_mesh {{
-                chain between {{ type filter hook forward priority 0; ip daddr {containers} {TCP_SYN} drop; }}
-            }}\n",
-            deletion("bridge")
-        ))
+        let range = ipnet::Ipv4Net::new_assert(REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix);
+        Netlink::open()?.add_route(&Route::on_link(range, Netlink::LOOPBACK))?;
+        self.run(&rules(input, proxy))
     }
 
-    /// Deletes the tables.
+    /// Deletes the table.
     pub(crate) fn remove(&self) {
-        let _ = self.run(&deletion("bridge"));
-        if let Err(error) = self.run(&deletion("inet")) {
+        if let Err(error) = self.run(DELETION) {
             tracing::warn!(%error, "cannot remove the mesh's firewall rules");
         }
     }
@@ -83,12 +67,9 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
-    let containers = if is_enforcing { protected_containers(config) } else { None };
-    let containers =
-        containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
-    // The filters run before NAT, which Podman uses to publish container ports.
+    // The filters run before NAT. The policy of the cluster network protects the addresses of sandboxes.
     format!(
-        "{}table inet icefield_mesh {{
+        "{DELETION}table inet icefield_mesh {{
             chain divert {{
                 type nat hook output priority -110
                 {divert}
@@ -96,14 +77,12 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
             }}
             chain divert_containers {{
                 type nat hook prerouting priority -110
-                iifname \"podman*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
-                iifname \"cni-podman*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
+                iifname \"{REPLICA_INTERFACE_PREFIX}*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
             }}
             chain outside {{
                 type filter hook prerouting priority -150
                 iif lo accept
                 {TCP_SYN} tcp dport {ports} fib daddr type local reject with tcp reset
-                {containers}
             }}
             chain inside {{
                 type filter hook output priority -150
@@ -111,11 +90,9 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
                 ip daddr {range} accept
                 meta skuid {{ 0, {proxy} }} accept
                 {inside}
-                {containers}
             }}
             {owners}
-        }}\n",
-        deletion("inet")
+        }}\n"
     )
 }
 
@@ -150,11 +127,6 @@ fn owner_chains(input: &MeshInput) -> String {
         );
     }
     chains
-}
-
-/// Returns the nftables set of the containers behind the mesh.
-fn protected_containers(config: &MeshConfig) -> Option<String> {
-    set(config.local.values().filter(|local| !local.ports.is_empty()).flat_map(|local| &local.containers))
 }
 
 /// Formats an nftables set; `None` if it is empty, which nftables rejects.

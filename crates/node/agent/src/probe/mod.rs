@@ -45,14 +45,23 @@ impl CheckedReplica {
 
 /// Runs a health check and waits for its result, up to its timeout.
 pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> CheckResult {
-    let is_forwarded = replica.spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.forwards_ports);
+    let not_listening = || {
+        CheckResult::Failed(
+            "nothing is listening on the port; inside the sandbox, it must listen on 0.0.0.0, on the number in `ports`"
+                .into(),
+        )
+    };
     match check(health, replica).await {
         Ok(()) => CheckResult::Passed,
         // A forwarder accepts each connection, and closes it if nothing listens behind it.
-        Err(CheckFailure::Connect { .. } | CheckFailure::Disconnected { .. }) if is_forwarded => CheckResult::Failed(
-            "nothing is listening on the port; inside the sandbox, it must listen on 0.0.0.0, on the port's own number or the one \
-             in publish".into(),
-        ),
+        Err(CheckFailure::Connect { .. } | CheckFailure::Disconnected { .. }) if replica.spec.forwards_ports() => {
+            not_listening()
+        }
+        Err(CheckFailure::Connect { source, .. })
+            if source.kind() == std::io::ErrorKind::ConnectionRefused && replica.spec.routed_address().is_some() =>
+        {
+            not_listening()
+        }
         Err(failure) => CheckResult::Failed(failure.to_string()),
     }
 }
@@ -73,10 +82,10 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
         Probe::Tcp { port } => {
             let target = Target::new(&replica.spec, port).await?;
             let connection = timeout(limit, target.connect()).await.map_err(too_late)??;
-            match &replica.spec.sandbox {
-                Some(sandbox) if sandbox.forwards_ports => target.check_forwarded(&connection, limit).await,
-                _ => Ok(()),
+            if replica.spec.forwards_ports() {
+                target.check_forwarded(&connection, limit).await?;
             }
+            Ok(())
         }
         Probe::Exec { command } => {
             let mut program = replica.spec.program.clone();

@@ -16,13 +16,14 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Looks up a port of a replica: at its node's address, or on this machine if that is an unknown host name.
+    /// Looks up a port of a replica: at its endpoint, or on this machine if that has an unknown host name.
     ///
     /// The agent's connections pass the mesh firewall, so this accepts only the replica's own TCP ports.
     pub(crate) async fn new(replica: &LaunchSpec, port: &Name) -> Result<Self, CheckFailure> {
-        let found = replica.tcp_ports().find(|(name, _)| *name == port);
-        let (_, number) = found.ok_or_else(|| CheckFailure::NoPort(port.clone()))?;
-        Ok(Self::at(&replica.incarnation.address, number).await)
+        match replica.endpoint(port) {
+            Some((host, number)) if !replica.udp_ports.contains(port) => Ok(Self::at(&host, number).await),
+            _ => Err(CheckFailure::NoPort(port.clone())),
+        }
     }
 
     async fn at(address: &str, number: u16) -> Self {

@@ -106,7 +106,11 @@ async fn exited(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> 
             let (outcome, exit) = outcome(dirs, spec, &record.process);
             kill_orphans(spec, &record.process).await;
             let exit_reason = format!("{outcome}, while the agent was down");
-            exited_with(spec, exit_reason, exit)
+            if spec.once || record.process.is_from_current_boot() {
+                exited_with(spec, exit_reason, exit)
+            } else {
+                InitialState::Rebooted { incarnation: spec.incarnation.clone(), restarts: spec.restarts, exit_reason }
+            }
         }
         // It is unknown whether the process ever started, and a job must not run twice.
         (Some(spec), _) if spec.once => {

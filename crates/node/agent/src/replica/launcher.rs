@@ -18,6 +18,7 @@ use icefield_runtime::launch::{
     DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
 };
 use icefield_runtime::log::record_time;
+use icefield_runtime::network::Attachment;
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
 use icefield_runtime::time::{Uptime, unix_time};
@@ -72,6 +73,7 @@ impl Launcher {
         id: &ReplicaId,
         incarnation: Incarnation,
         (secrets, files): (&SecretStore, &[RenderedFile]),
+        network: Option<&Attachment>,
         parameters: RunParameters,
     ) -> Result<LaunchSpec, StartError> {
         let (planned, unit) = planned(node_config, id)?;
@@ -102,6 +104,7 @@ impl Launcher {
             volumes: &paths.volumes.paths,
             files: &paths.files,
             endpoints: &paths.endpoints,
+            network,
         };
         let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
         let exec_context = self.exec_context(&launch, &mut program)?;
@@ -132,6 +135,7 @@ impl Launcher {
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
+            memory_limit: unit.memory_limit,
             size: planned.size,
             program,
             directories,
@@ -141,6 +145,7 @@ impl Launcher {
             sandbox,
             units,
             mounts: paths.volumes.mounts.clone(),
+            shared_volumes: paths.volumes.shared.clone(),
             locks: paths.volumes.locks.clone(),
             secret,
             log: self.log,
@@ -164,7 +169,7 @@ impl Launcher {
     ) -> Result<(Access, Vec<PathBuf>), StartError> {
         let access = if unit.run.is_sandboxed() { Access::for_sandbox_account(owner) } else { Access::of(owner) };
         access::open_paths(&self.dirs, id, access).map_err(StartError::retryable)?;
-        volumes.open(access).map_err(StartError::retryable)?;
+        volumes.open(access, owner).map_err(StartError::retryable)?;
         if owner.is_none() {
             return Ok((access, Vec::new()));
         }
@@ -205,7 +210,8 @@ impl Launcher {
 
     /// Creates the cgroups of a replica. If that fails, the replica runs without limits.
     fn create_cgroups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
-        let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
+        let overhead = sandbox.map_or(0, |sandbox| sandbox.overhead.get());
+        let memory = unit.max_memory().map(|limit| Bytes::new(limit.get().saturating_add(overhead)));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
             tracing::warn!(replica = %id, %error, "cannot create cgroups; resource limits are not enforced");

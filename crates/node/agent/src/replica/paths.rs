@@ -19,6 +19,8 @@ pub(super) struct ReplicaPaths {
     pub(super) files: PathBuf,
     package: Option<PathBuf>,
     is_sandboxed: bool,
+    /// Its own address, or that of its node.
+    ip: String,
     /// The port numbers inside its network namespace, if it has one.
     inner_ports: Option<BTreeMap<Name, u16>>,
 }
@@ -46,7 +48,9 @@ impl ReplicaPaths {
             files,
             package,
             is_sandboxed: unit.run.is_sandboxed(),
-            inner_ports: unit.run.published_ports().map(|_| sandbox::inner_ports(unit, &incarnation.ports)),
+            inner_ports: (unit.run.has_own_network() || unit.run.bridge().is_some())
+                .then(|| unit.listen_ports(&incarnation.ports)),
+            ip: incarnation.ip.map_or_else(|| incarnation.address.clone(), |ip| ip.to_string()),
         }
     }
 
@@ -68,6 +72,7 @@ impl ReplicaPaths {
             node: &node_config.node,
             // The node's address does not exist in a separate network namespace.
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
+            ip: &self.ip,
             revision: &incarnation.revision,
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),
             endpoints: seen(&self.endpoints, sandbox::ENDPOINTS_DIR),

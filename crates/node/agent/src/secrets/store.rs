@@ -102,6 +102,7 @@ mod tests {
             cluster: name("c"),
             node: name("n"),
             address: String::new(),
+            network: None,
             system: String::new(),
             base: None,
             nixos: None,

@@ -27,14 +27,19 @@ pub(crate) fn secret_variables(
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
 ) -> Result<Option<(SecretVariables, SecretEnv)>, SecretVariableError> {
-    if unit.secret_env.is_empty() {
+    let mut declared = unit.secret_env.clone();
+    for task in unit.run.tasks() {
+        for (variable, secret) in &task.secret_env {
+            declared.insert(SecretVariables::key(Some(&task.name), variable), secret.clone());
+        }
+    }
+    if declared.is_empty() {
         return Ok(None);
     }
     // They pass through the tmpfs that all tenants share, as JSON of up to six times their size.
     let limit =
         Bytes::new(if id.service.namespace().is_some() { MAX_SIZE.min(unit.memory.get() / 128) } else { MAX_SIZE });
-    let sizes =
-        unit.secret_env.iter().filter_map(|(name, secret)| Some(name.len() + values.get(secret)?.reveal().len()));
+    let sizes = declared.iter().filter_map(|(name, secret)| Some(name.len() + values.get(secret)?.reveal().len()));
     if sizes.sum::<usize>() as u64 > limit.get() {
         return Err(SecretVariableError::TooLarge { limit });
     }
@@ -45,9 +50,9 @@ pub(crate) fn secret_variables(
             .ok_or_else(|| SecretVariableError::NotText(secret.clone()))?;
         Ok((variable.clone(), SecretEnvValue(Zeroizing::new(value.to_owned()))))
     };
-    let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
+    let variables = declared.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
     let file = dirs.replica_secrets_dir(id).join("variables.json");
-    Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
+    Ok(Some((SecretVariables { names: unit.secret_env.keys().cloned().collect(), file }, variables)))
 }
 
 /// An error while passing secrets as environment variables.

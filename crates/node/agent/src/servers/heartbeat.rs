@@ -7,7 +7,7 @@ use icefield_api::{
     ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
-use icefield_plan::{GenerationNumber, ReplicaId};
+use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
 use icefield_runtime::data::DiskMonitor;
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
@@ -27,6 +27,8 @@ pub(crate) struct Report {
     pub(crate) replicas: Vec<(Moment, ReplicaReport)>,
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
     pub(crate) message: Option<Line>,
+    pub(crate) link: NodeLink,
+    pub(crate) network_error: Option<Line>,
     pub(crate) drift: Vec<Line>,
     pub(crate) system: Option<SystemReport>,
     pub(crate) foreign_ports: Vec<u16>,
@@ -268,6 +270,8 @@ impl Heartbeats {
             address: self.address.clone(),
             api: self.api.clone(),
             cache: self.cache.clone(),
+            link: report.link.clone(),
+            network_error: report.network_error.clone(),
             capacity: self.capacity,
             drivers: self.drivers.clone(),
             generation: report.generation,

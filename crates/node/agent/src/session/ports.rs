@@ -1,3 +1,4 @@
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,25 +27,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ForwardedPort {
     process: Process,
     spec: Box<LaunchSpec>,
-    name: Name,
+    port: RequestedPort,
+}
+
+#[derive(Debug)]
+enum RequestedPort {
+    Declared(Name),
+    /// Any port at the replica's own address.
+    Routed(SocketAddr),
 }
 
 impl ForwardedPort {
-    /// Finds a port by its name or number. All replicas of a node share its address, so a port that the replica has not declared may
-    /// be that of any other program.
+    /// Finds a port by its name, or by the number on which the replica listens. Unless the agent reaches the replica at its own address,
+    /// the port must be declared: any other port of the node may be that of another program.
     pub(super) fn find(replica: RunningReplica, requested: &str) -> Result<Self, SessionError> {
         let RunningReplica { spec, process, .. } = replica;
+        let declared: Vec<(Name, u16)> =
+            spec.tcp_ports().filter_map(|(name, _)| Some((name.clone(), spec.listen_port(name)?))).collect();
         let found =
-            spec.tcp_ports().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
-        let Some(name) = found.map(|(name, _)| name.clone()) else {
-            let known: Vec<String> = spec.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
+            declared.iter().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
+        let port = if let Some((name, _)) = found {
+            RequestedPort::Declared(name.clone())
+        } else if let Some(address) = spec.routed_address()
+            && let Ok(number @ 1..) = requested.parse::<u16>()
+        {
+            RequestedPort::Routed((address, number).into())
+        } else {
+            let known: Vec<String> = declared.iter().map(|(name, number)| format!("{name} ({number})")).collect();
             return Err(SessionError::NoPort {
                 replica: spec.replica,
                 port: requested.to_owned(),
                 known: known.join(", "),
             });
         };
-        Ok(Self { process, spec: Box::new(spec), name })
+        Ok(Self { process, spec: Box::new(spec), port })
     }
 }
 
@@ -59,7 +75,13 @@ async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response
     if port.process.pid().is_some() && !port.process.is_alive() {
         return (StatusCode::GONE, "the replica has exited").into_response();
     }
-    let connected = async { Target::new(&port.spec, &port.name).await?.connect().await };
+    let connected = async {
+        let target = match &port.port {
+            RequestedPort::Declared(name) => Target::new(&port.spec, name).await?,
+            RequestedPort::Routed(address) => Target::from(*address),
+        };
+        target.connect().await
+    };
     match tokio::time::timeout(CONNECT_TIMEOUT, connected).await {
         Ok(Ok(connection)) => {
             let (reader, writer) = connection.into_split();

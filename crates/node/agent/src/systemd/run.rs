@@ -83,7 +83,7 @@ async fn await_main_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(
     loop {
         let state = show(units).await;
         if state.has_exited() {
-            return match state.outcome(spec.memory) {
+            return match state.outcome(spec.max_memory()) {
                 Outcome::NotStarted { message } => Err(StartError::retryable(message)),
                 // The process has already exited. Report an exit rather than a failed start.
                 _ if state.last_pid > 0 => Ok((Process::from_exited_pid(state.last_pid), None)),
@@ -173,7 +173,7 @@ fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_exited() {
         Outcome::Unknown { message: "restarted outside of Icefield".into() }
     } else if state.start_attempted {
-        state.outcome(spec.memory)
+        state.outcome(spec.max_memory())
     } else {
         // It has run, but systemd forgets the result if somebody stops the target by hand.
         Outcome::Unknown { message: "stopped through systemd".into() }

@@ -53,7 +53,7 @@ pub(crate) struct ReplicaMeasurement {
     pub(crate) cpu_time: u64,
     /// The memory usage, in bytes.
     pub(crate) memory: u64,
-    memory_limit: Bytes,
+    memory_limit: Option<Bytes>,
     /// True if the cgroups have no CPU accounting, so that CPU time is summed over the processes.
     is_cpu_summed_from_processes: bool,
 }
@@ -145,17 +145,15 @@ impl CachedRun {
 }
 
 /// Returns the cgroups that are measured for a replica, and their limit.
-fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
+fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Option<Bytes>) {
     match (&spec.units, &spec.sandbox, process.pid()) {
-        (Some(_), _, Some(pid)) => (groups_of(pid), spec.memory),
-        (_, Some(sandbox), _) => match container_cgroups(&spec.groups) {
-            // The node cannot distinguish the guest's memory from the VMM's.
-            own if own.is_empty() => {
-                (spec.groups.clone(), Bytes::new(spec.memory.get().saturating_add(sandbox.overhead.get())))
-            }
-            own => (own, spec.memory),
+        (Some(_), _, Some(pid)) => (groups_of(pid), spec.max_memory()),
+        (_, Some(_), _) => match container_cgroups(&spec.groups) {
+            // The node cannot distinguish the guest's memory from the VMM's, and only the replica's cgroups add up several containers.
+            own if own.is_empty() || own.len() > spec.groups.len() => (spec.groups.clone(), spec.max_cgroup_memory()),
+            own => (own, spec.max_memory()),
         },
-        _ => (spec.groups.clone(), spec.memory),
+        _ => (spec.groups.clone(), spec.max_memory()),
     }
 }
 

@@ -5,6 +5,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use icefield_plan::{ReplicaId, VolumeId};
+use icefield_runtime::Account;
+use icefield_runtime::accounts::ContainerIds;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::data::access::{Access, open_to_services};
 use icefield_runtime::launch::Mount;
@@ -19,6 +21,8 @@ pub(crate) struct VolumeDirectories {
     pub(crate) mounts: Vec<Mount>,
     /// The lock files of the volumes on the node's disk.
     pub(crate) locks: Vec<PathBuf>,
+    /// The parents of the data directories of shared local volumes.
+    pub(crate) shared: Vec<PathBuf>,
 }
 
 impl VolumeDirectories {
@@ -33,6 +37,9 @@ impl VolumeDirectories {
             } else if let Some(id) = ids.get(key) {
                 all.paths.insert(key.clone(), dirs.volume(*id).data());
                 all.locks.push(dirs.volume(*id).lock());
+                if volume.shared.is_some() {
+                    all.shared.push(dirs.volume(*id).root().to_owned());
+                }
             }
         }
         all
@@ -42,11 +49,17 @@ impl VolumeDirectories {
     ///
     /// # Errors
     /// A directory cannot be created or changed. The error names it.
-    pub(crate) fn open(&self, access: Access) -> io::Result<()> {
+    pub(crate) fn open(&self, access: Access, account: Option<&Account>) -> io::Result<()> {
         for path in self.paths.values() {
             let failed = |error: io::Error| io::Error::other(format!("cannot prepare {}: {error}", path.display()));
             let Some((parent, shared)) = path.parent().and_then(|parent| Some((parent, parent.parent()?))) else {
                 continue;
+            };
+            let access = match account.and_then(ContainerIds::of_shared_volumes) {
+                Some(ids) if self.shared.iter().any(|shared| shared == parent) => {
+                    Access::Of { uid: ids.first, gid: ids.first }
+                }
+                _ => access,
             };
             open_to_services(shared).and_then(|()| access.ensure_traversable(parent)).map_err(failed)?;
             if self.mounts.iter().any(|mount| mount.target == *path) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use icefield_api::{CopyFailure, CopyProgress, CopyState, VolumeMetadata, VolumeOwner};
+use icefield_api::{CopyFailure, CopyProgress, CopyState, VolumeMetadata};
 use icefield_archive::ExactUnpackError;
 use icefield_client::{Http, HttpOptions, send_untrusted};
 use icefield_fs::untrusted::remove_tree;
@@ -130,7 +130,7 @@ async fn attempt(
     let total =
         size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
     let staged = staging_directory(store.dirs(), id, fetch.epoch);
-    let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
+    let metadata = VolumeMetadata::new(id, fetch.epoch, fetch.owner.clone(), fetch.key.clone());
     check_space(&store.dirs().volumes(), total)?;
 
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_plan::{ReplicaId, VolumeId, VolumeSend};
-use icefield_spec::Name;
+use icefield_spec::{Name, ServiceName};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
@@ -29,15 +29,17 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct ReplicaVolumes {
     /// The local volumes, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
-    /// True if the replica was stopped for a volume transfer, and its process has exited.
+    /// True if all users of these volumes were stopped for a volume transfer, and have exited.
     pub(crate) is_quiesced: bool,
+    /// A running job that shares one of them.
+    pub(crate) job: Option<ServiceName>,
 }
 
 /// A volume that is migrating to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OutgoingVolume {
     pub(crate) send: VolumeSend,
-    /// True if its replica is stopped and will not restart.
+    /// True if its users are stopped and will not restart.
     pub(crate) is_quiesced: bool,
 }
 
@@ -65,6 +67,8 @@ pub(crate) enum HoldError {
     NoVolumes(ReplicaId),
     #[error("the volumes of {0} are already being copied or replaced; try again later")]
     Busy(ReplicaId),
+    #[error("the job {0} is using a shared volume; try again when its run has finished")]
+    JobRuns(ServiceName),
     #[error("timed out waiting for {0} to stop")]
     StopTimeout(ReplicaId),
 }
@@ -93,20 +97,22 @@ impl VolumeHolds {
         self.lock().iter().map(|(replica, reason)| (replica.clone(), (*reason).to_owned())).collect()
     }
 
-    /// Stops a replica, and returns when it has exited. It starts again when the returned hold is dropped.
+    /// Stops a replica and all that share its volumes, and returns when they have exited. They start again when the returned hold is dropped.
     ///
     /// # Errors
     /// The replica has no volumes here, is held already, or does not exit.
     pub(crate) async fn hold(&self, replica: &ReplicaId, reason: &'static str) -> Result<Hold, HoldError> {
-        let is_moving = |volumes: &NodeVolumes| volumes.sends.values().any(|sent| sent.send.replica == *replica);
         let mut volumes = self.volumes.subscribe();
         {
             let volumes = volumes.borrow_and_update();
-            if !volumes.replicas.contains_key(replica) {
-                return Err(HoldError::NoVolumes(replica.clone()));
+            let own = volumes.replicas.get(replica).ok_or_else(|| HoldError::NoVolumes(replica.clone()))?;
+            if let Some(job) = &own.job {
+                return Err(HoldError::JobRuns(job.clone()));
             }
             let mut held = self.lock();
-            if is_moving(&volumes) || held.contains_key(replica) {
+            let of_held =
+                held.keys().filter_map(|other| volumes.replicas.get(other)).flat_map(|other| other.ids.values());
+            if of_held.chain(volumes.sends.keys()).any(|busy| own.ids.values().any(|id| id == busy)) {
                 return Err(HoldError::Busy(replica.clone()));
             }
             held.insert(replica.clone(), reason);

@@ -9,6 +9,7 @@ mod mounts;
 mod owner;
 pub(crate) mod removal;
 pub(crate) mod routes;
+mod sharing;
 mod space;
 mod store;
 

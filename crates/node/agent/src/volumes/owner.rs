@@ -12,10 +12,13 @@ use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 
+use super::sharing::open_to_programs;
+
 /// Chowns a run's directories to its user. This can be slow for a volume with many files.
 ///
 /// An NFS export with `root_squash` forbids chown; its own permissions then apply. A shared NFS volume is chowned only if root owns it.
-/// Otherwise, nodes with different UIDs for the service would keep taking it from each other.
+/// Otherwise, nodes with different UIDs for the service would keep taking it from each other. For the same reason, a shared local volume
+/// belongs to the containers of its namespace.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
@@ -30,11 +33,20 @@ pub(crate) async fn chown_directories(spec: &LaunchSpec) -> Result<(), OwnerErro
             Some(VolumeSource::Nfs { shared, .. }) => Some(*shared),
             _ => None,
         };
-        (directory, shared)
+        let range = ContainerIds::of_shared_volumes(&account).filter(|_| spec.is_of_shared_volume(&directory));
+        (directory, shared, range)
     });
-    let directories: Vec<(PathBuf, Option<bool>)> = directories.collect();
+    let directories: Vec<_> = directories.collect();
     let task = tokio::task::spawn_blocking(move || {
-        for (directory, nfs) in directories {
+        for (directory, nfs, range) in directories {
+            if let Some(ids) = range {
+                change_owner(&directory, &Account { uid: ids.first, gid: ids.first, ..account.clone() })?;
+                if account.uid != ids.first {
+                    open_to_programs(&directory, ids)
+                        .map_err(|source| OwnerError::Sharing { path: directory, source })?;
+                }
+                continue;
+            }
             let is_root_owned = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
             if nfs == Some(true) && !is_root_owned() {
                 continue;
@@ -143,6 +155,8 @@ pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
 pub(crate) enum OwnerError {
     #[error("cannot chown {} to the service's user: {source}", path.display())]
     ToService { path: PathBuf, source: io::Error },
+    #[error("cannot share {} with a plain program, which needs POSIX ACLs: {source}", path.display())]
+    Sharing { path: PathBuf, source: io::Error },
     #[error("cannot chown {} to root: {source}", path.display())]
     ToRoot { path: PathBuf, source: io::Error },
     #[error("cannot chown the replica's directories: {0}")]
@@ -158,7 +172,7 @@ impl OwnerError {
 
 /// True if a file changes owner together with the directory of `owner` that contains it. Root may have owned all files in its directories,
 /// so these change owner as a whole. Devices never do: they would give access to the hardware behind them.
-fn belongs_to_tree(file: &Metadata, owner: u32) -> bool {
+pub(super) fn belongs_to_tree(file: &Metadata, owner: u32) -> bool {
     let kind = file.file_type();
     if kind.is_char_device() || kind.is_block_device() {
         return false;

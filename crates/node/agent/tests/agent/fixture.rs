@@ -196,6 +196,7 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         cluster: name("test"),
         node: name("n1"),
         address: "127.0.0.1".into(),
+        network: None,
         system: "x86_64-linux".into(),
         base: None,
         nixos: None,
@@ -217,9 +218,10 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         let revision = unit.revision();
         node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        node_config
-            .replicas
-            .insert(id, PlannedReplica { revision, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None });
+        node_config.replicas.insert(
+            id,
+            PlannedReplica { revision, ip: None, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None },
+        );
     }
     Generation::new(GenerationNumber::new(number), node_config)
 }

@@ -64,7 +64,7 @@ async fn a_failed_mount_reports_the_missing_tool() {
     fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     let mut unit = exec(&["sleep", "1000"]);
     let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
-    unit.volumes.insert(name("data"), Volume { size: None, source });
+    unit.volumes.insert(name("data"), Volume { source, ..Volume::default() });
     fixture.want(1, &[("db/0", &unit)]);
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();

@@ -5,6 +5,7 @@ use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::uids::{UidError, owners};
+use crate::Account;
 use crate::data::DataDir;
 use crate::data::record::{self, Durability};
 
@@ -26,6 +27,17 @@ impl ContainerIds {
     /// Returns the range that contains an ID of the node.
     pub fn containing(id: u32) -> Option<Self> {
         Self::HOST_ID_RANGE.contains(&id).then(|| Self { first: id - (id - Self::HOST_ID_RANGE.start()) % Self::SIZE })
+    }
+
+    /// Returns the group through which the namespace's plain programs access its shared volumes. Images avoid this ID, a 16-bit -1.
+    pub const fn sharing_group(self) -> u32 {
+        self.first + Self::SIZE - 1
+    }
+
+    /// Returns the range that owns the shared volumes of a replica; `None` if it runs as a user of the host.
+    pub fn of_shared_volumes(account: &Account) -> Option<Self> {
+        let by_group = |group: &u32| Self::containing(*group).filter(|ids| ids.sharing_group() == *group);
+        Self::containing(account.uid).or_else(|| account.groups.iter().find_map(by_group))
     }
 
     /// Maps the owner of a file into this range. An ID of another range, or of a container without a user namespace, keeps its

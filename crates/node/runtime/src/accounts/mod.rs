@@ -133,7 +133,19 @@ impl Accounts {
                 account
             }
         };
+        if let Some(bridge) = unit.run.bridge().cloned().map(Privilege::Bridge)
+            && allowed.is_some_and(|allowed| !allowed.contains(&bridge))
+        {
+            let option = bridge.option();
+            return Err(StartError::permanent(format!(
+                "this node does not allow the {bridge}: start its agent with {option}"
+            )));
+        }
         permissions::grant(&mut account, &unit.process, &passwd, allowed)?;
+        if user.is_none() && !unit.run.is_sandboxed() && unit.shared_volumes().next().is_some() {
+            let ids = ContainerIds::of(&self.dirs, service.namespace()).map_err(StartError::retryable)?;
+            account.groups.push(ids.sharing_group());
+        }
         if !account.is_root() {
             self.check_access().map_err(StartError::retryable)?;
         }
@@ -153,6 +165,19 @@ impl Accounts {
                 let mut uids = self.uids.lock();
                 uids.of(service, &passwd).ok()
             }
+        }
+    }
+
+    /// Returns the UID with which a replica opens sockets on the host's network. For a container, it is the first of its range; for
+    /// a virtual machine, that of its monitor.
+    pub fn socket_user(&self, service: &ServiceName, unit: &Unit) -> Option<u32> {
+        let is_container = unit.run.is_sandboxed() && unit.run.vm().is_none();
+        if is_container && unit.run.has_own_network() {
+            None
+        } else if is_container && unit.user.is_none() {
+            Some(ContainerIds::of(&self.dirs, service.namespace()).ok()?.first)
+        } else {
+            self.user_of(service, unit)
         }
     }
 

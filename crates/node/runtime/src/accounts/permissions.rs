@@ -51,7 +51,7 @@ pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
             passwd.find(user).map_or(Vec::new(), |account| [account.groups, vec![account.gid]].concat())
         }
         Privilege::Group(group) => passwd.group(group).into_iter().collect(),
-        Privilege::Capability(_) => Vec::new(),
+        Privilege::Capability(_) | Privilege::Bridge(_) => Vec::new(),
     };
     allowed.iter().flat_map(of).filter(|number| !SERVICE_UIDS.contains(number)).collect()
 }

@@ -30,7 +30,10 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// packages/<hash>/       the files that come with a program, read-only
 /// container-ids.json     the user IDs of each namespace's containers
 /// containers/podman/     the images of Podman, and what containers write
+/// scratch/web-3-7/       the scratch directories of a run
+/// subpaths/web-3-7/      bind mounts of the paths within volumes that a run mounts
 /// machines/              the disks, kernels and snapshots that virtual machines share
+/// network/               the node's part of the cluster network, and its private namespace in user mode
 /// mounts/web-3/data/     the mount point of a network volume of web/3
 /// volumes/vol-…/         a volume on this disk, which stays when its replica goes
 /// volumes/.incomplete/   volumes that are being copied to this node
@@ -178,6 +181,18 @@ impl DataDir {
     /// Returns the file with each namespace's range of user IDs for containers.
     pub(crate) fn container_ids(&self) -> PathBuf {
         self.root().join("container-ids.json")
+    }
+
+    pub fn network(&self) -> PathBuf {
+        self.root.join("network")
+    }
+
+    pub(crate) fn scratch(&self) -> PathBuf {
+        self.root.join("scratch")
+    }
+
+    pub(crate) fn subpaths(&self) -> PathBuf {
+        self.root.join("subpaths")
     }
 
     pub fn machines(&self) -> PathBuf {

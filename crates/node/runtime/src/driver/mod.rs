@@ -19,14 +19,14 @@ use std::path::{Path, PathBuf};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Name, Run, StorePath, Unit};
 
-pub use container::bridge_address;
-pub(crate) use container::network_hook;
+pub(crate) use container::{network_hook, set_up_mounts};
 pub use host::DriverHost;
 pub use host::GuestConfig;
 pub use search::{ExecutableNotFound, find_executable};
 
 use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, Task, exec_program, run_task};
+use crate::network::{Attachment, NodeNamespace};
 use crate::{Account, StartError};
 
 /// All drivers, in the order in which an agent reports them.
@@ -129,6 +129,8 @@ pub struct Launch<'a> {
     pub files: &'a Path,
     /// The directory with the endpoint files of the services that it uses.
     pub endpoints: &'a Path,
+    /// Its place in the cluster network, if it has its own address.
+    pub network: Option<&'a Attachment>,
 }
 
 impl Launch<'_> {
@@ -172,8 +174,9 @@ pub fn driver_of(spec: &LaunchSpec) -> &'static dyn Driver {
     DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
 }
 
-/// Calls [`Driver::shut_down`] of all drivers.
+/// Removes the node's private network namespace, and calls [`Driver::shut_down`] of all drivers.
 pub fn shut_down_drivers(dirs: &DataDir) {
+    NodeNamespace::remove(dirs);
     DRIVERS.iter().for_each(|driver| driver.shut_down(dirs));
 }
 

@@ -20,6 +20,7 @@ fn build_spec(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, S
     let incarnation = Incarnation {
         revision: unit.revision(),
         address: "127.0.0.1".into(),
+        ip: None,
         ports: BTreeMap::new(),
         volumes: BTreeMap::new(),
         restart: 0,
@@ -36,6 +37,7 @@ fn build_spec(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, S
         dirs: &ReplicaDir::new("/r"),
         volumes: &unit.volume_paths("/v").into_iter().map(|(key, path)| (key, path.into())).collect(),
         files: Path::new("/f"),
+        network: None,
         endpoints: Path::new("/e"),
     };
     let drivers = Drivers::new(host);

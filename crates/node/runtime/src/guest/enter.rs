@@ -86,9 +86,9 @@ fn exec_program(
 
 /// A user of an image.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ImageUser {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+pub(crate) struct ImageUser {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
     groups: Vec<u32>,
     home: String,
 }
@@ -100,7 +100,8 @@ impl ImageUser {
         Self::parse(text, &read("/etc/passwd"), &read("/etc/group"))
     }
 
-    fn parse(text: &str, users: &str, groups: &str) -> io::Result<Self> {
+    /// Looks it up in the contents of `passwd` and `group`.
+    pub(crate) fn parse(text: &str, users: &str, groups: &str) -> io::Result<Self> {
         let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
         let user = if user.is_empty() { "0" } else { user };
         let field = |line: &str, at: usize| line.split(':').nth(at).unwrap_or_default().to_owned();

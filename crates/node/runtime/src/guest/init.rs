@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Child;
 use std::time::Duration;
 
+use icefield_fs::untrusted::Handle;
 use icefield_spec::Timestamp;
 use rustix::fs::{Mode, fchmod};
 use rustix::ioctl::{NoArg, Opcode, ioctl, opcode};
@@ -23,6 +24,8 @@ use super::{
 };
 use crate::console::Console;
 use crate::context::Context as _;
+use crate::volume_files::seed::{find_in_image, recover, seed};
+use crate::volume_files::{OwnerMap, is_empty};
 
 /// Runs as process 1: mounts the kernel's file systems, starts `guest main`, and reaps orphans.
 pub(super) fn run_init() -> io::Result<i32> {
@@ -151,7 +154,7 @@ fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     for directory in ["/dev", "/proc", "/sys", CONFIG_DIR] {
         bind(directory.as_ref(), &root.join(&directory[1..]))?;
     }
-    fs::write(format!("{CONFIG_DIR}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", spec.host_name))?;
+    fs::write(format!("{CONFIG_DIR}/hosts"), &spec.network.hosts)?;
     fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
     // Links in the image must lead to its own files.
     let outside = File::open("/")?;
@@ -179,6 +182,9 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
         let _ = fs::remove_file(&target);
         bind(&Path::new(CONFIG_DIR).join(name), &target)?;
     }
+    for (volume, target) in &program.seeds {
+        seed_volume(volume.as_ref(), target.as_ref()).context(format_args!("prepare {target}"))?;
+    }
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
     create_directory(&Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
@@ -186,6 +192,18 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
             .context("make the root file system read-only")?;
     }
     Ok(())
+}
+
+/// Fills an empty volume with the image's files at `target`.
+fn seed_volume(volume: &Path, target: &Path) -> io::Result<()> {
+    let volume = Handle::open(volume)?;
+    recover(&volume)?;
+    match find_in_image(&Handle::open("/".as_ref())?, target)? {
+        Some(source) if source.metadata().is_dir() && is_empty(&volume)? => {
+            seed(&source, &volume, OwnerMap::Identity, 0)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Bind-mounts a file or directory at `to`, which is created if necessary.

@@ -1,7 +1,7 @@
 //! The guest agent, which runs inside a virtual machine. It is the agent's own executable, on a read-only disk.
 //!
 //! - `guest setup` unpacks the identity to `/run/icefield`, and sets up the host name, the network and the volumes.
-//! - `guest serve` does what the node asks for through a forwarded port: commands, health checks, copies, new files.
+//! - `guest serve` does what the node asks for over TCP: commands, health checks, copies, new files.
 //! - `guest init` is the first process if the guest is a container's image. It starts `guest main`, which does both of the above
 //!   and runs the image's program.
 //! - `guest enter` becomes a program of the replica.
@@ -17,16 +17,17 @@ mod setup;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
+use std::net::Ipv4Addr;
 use std::process::Command;
 
 use icefield_spec::{Bytes, Stop, Timestamp};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+pub(crate) use self::enter::ImageUser;
 pub(crate) use self::frame::{CHUNK_SIZE, Frame};
 use crate::context::Context as _;
 use crate::launch::{ExecContext, Outcome, fail};
-use crate::network::resolver::Resolver;
 
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
 pub(crate) const CHANNEL_PORT: u16 = 19_999;
@@ -41,14 +42,14 @@ const CONFIG_DIR: &str = "/run/icefield";
 const IMAGE_MOUNT_POINT: &str = "/run/root";
 
 /// The settings of a guest.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct GuestSpec {
     pub(crate) host_name: String,
     /// The token that authenticates the host's requests.
     pub(crate) token: String,
     /// The replica's variables, with its secrets.
     pub(crate) variables: BTreeMap<String, Zeroizing<String>>,
-    pub(crate) resolver: Option<Resolver>,
+    pub(crate) network: GuestNetwork,
     pub(crate) disks: Vec<GuestDisk>,
     /// The program, if the guest is a container's image.
     pub(crate) program: Option<GuestProgram>,
@@ -60,6 +61,25 @@ impl std::fmt::Debug for GuestSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("GuestSpec").field("host_name", &self.host_name).finish_non_exhaustive()
     }
+}
+
+/// The settings of the guest's interface to its monitor.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct GuestNetwork {
+    pub(crate) address: Ipv4Addr,
+    /// The text of `/etc/hosts` for a container's image.
+    pub(crate) hosts: String,
+    /// The way into the cluster network; `None` for a guest on a bridge, which configures its other interface itself.
+    pub(crate) routing: Option<GuestRouting>,
+}
+
+/// The default route and the resolver of a guest in the cluster network.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct GuestRouting {
+    pub(crate) gateway: Ipv4Addr,
+    pub(crate) mtu: u32,
+    /// The text of `/etc/resolv.conf`.
+    pub(crate) resolv_conf: String,
 }
 
 /// A disk with an ext4 file system that the guest mounts.
@@ -85,6 +105,9 @@ pub(crate) struct GuestProgram {
     pub(crate) exec_context: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
+    /// The volumes that are seeded if they are empty, each with its mount point in the image.
+    #[serde(default)]
+    pub(crate) seeds: Vec<(String, String)>,
     /// The bind mounts.
     pub(crate) binds: Vec<(String, String)>,
 }
@@ -112,7 +135,7 @@ impl GuestMessage {
             Self::Failed(message) => Some(Outcome::Failed { message }),
             Self::Exited(code) => Some(Outcome::Exited { code, left: None }),
             Self::Signalled(signal) => Some(Outcome::Signalled { signal }),
-            Self::OutOfMemory => Some(Outcome::OutOfMemory { limit: memory }),
+            Self::OutOfMemory => Some(Outcome::OutOfMemory { limit: Some(memory) }),
         }
     }
 }

@@ -22,8 +22,7 @@ use super::{
     CHANNEL_PORT, CHUNK_SIZE, Frame, GuestAction, GuestRequest, GuestSpec, GuestTask, MAX_IDENTITY_BYTES, enter_command,
 };
 use crate::context::Context as _;
-use crate::network::GUEST_ADDRESS;
-use crate::network::resolver::Resolver;
+use crate::network::MONITOR_ADDRESS;
 use crate::process::signal_number;
 
 /// The maximum number of concurrent connections, and the timeout for each to authenticate.
@@ -45,15 +44,10 @@ struct Shared {
 }
 
 impl Server {
-    /// Listens for the node, and starts the name server.
+    /// Listens for the node.
     pub(super) fn start(spec: GuestSpec) -> io::Result<Self> {
-        if let Some(resolver) = spec.resolver.clone() {
-            let (udp, tcp) = Resolver::bind().context("serve DNS")?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async { resolver.serve(udp, tcp) })?;
-            thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
-        }
-        let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).context("listen for requests from the host")?;
+        let listener =
+            TcpListener::bind((spec.network.address, CHANNEL_PORT)).context("listen for requests from the host")?;
         Ok(Self { listener, shared: Arc::new(Shared { spec, program: OnceLock::new() }) })
     }
 
@@ -64,10 +58,14 @@ impl Server {
     /// Serves requests forever.
     pub(super) fn accept(self) -> io::Result<i32> {
         loop {
-            let Ok((stream, _)) = self.listener.accept() else {
+            let Ok((stream, peer)) = self.listener.accept() else {
                 thread::sleep(Duration::from_millis(100));
                 continue;
             };
+            // Other replicas can reach this port. They lack the token, but could still use up the connections.
+            if peer.ip() != MONITOR_ADDRESS {
+                continue;
+            }
             // Each connection holds one reference.
             if Arc::strong_count(&self.shared) <= MAX_CONNECTIONS {
                 let shared = Arc::clone(&self.shared);

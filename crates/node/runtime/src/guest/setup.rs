@@ -5,13 +5,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Component, Path};
 use std::time::{Duration, Instant};
 
+use icefield_datapath::{Netlink, Route};
+use ipnet::Ipv4Net;
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, mount};
 
-use super::{CONFIG_DIR, GuestDisk, GuestSpec, read_spec};
+use super::{CONFIG_DIR, GuestDisk, GuestNetwork, GuestSpec, read_spec};
 use crate::context::Context as _;
-use crate::network::resolver::Resolver;
-use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
+use crate::network::{GUEST_MAC, MONITOR_ADDRESS, interfaces, resolver};
 
 /// The timeout for a device to appear.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,15 +37,25 @@ pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     unpack_files(File::open(identity_disk()?)?).context("read the VM's config drive")?;
     let spec = read_spec()?;
     fs::write("/proc/sys/kernel/hostname", &spec.host_name)?;
-    // The second server responds if the guest does not run `guest serve`.
-    let resolver = spec.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
-    fs::write(format!("{CONFIG_DIR}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
     let device = wait_for("a network device; its kernel needs virtio_net", network_device)?;
-    netlink::share_loopback()?;
-    netlink::set_up(device)?;
-    netlink::add_address(device, GUEST_ADDRESS)?;
-    netlink::add_default_route(GATEWAY)?;
+    set_up_network(&spec.network, device).context("set up the guest's network")?;
     Ok(spec)
+}
+
+fn set_up_network(network: &GuestNetwork, device: u32) -> io::Result<()> {
+    let netlink = Netlink::open()?;
+    netlink.set_up(Netlink::LOOPBACK, None)?;
+    netlink.set_up(device, network.routing.as_ref().map(|routing| routing.mtu))?;
+    // The kernel may have taken the address from its command line.
+    if netlink.link_with_address(network.address.into())?.is_none() {
+        netlink.add_address(device, network.address.into())?;
+    }
+    netlink.add_route(&Route::on_link(MONITOR_ADDRESS.into(), device))?;
+    let Some(routing) = &network.routing else { return Ok(()) };
+    interfaces::share_loopback(&netlink)?;
+    interfaces::add_gateway(&netlink, device, routing.gateway, Ipv4Net::default())?;
+    netlink.add_route(&Route::via(resolver::CONTAINER_ADDRESS.into(), MONITOR_ADDRESS))?;
+    fs::write(format!("{CONFIG_DIR}/resolv.conf"), &routing.resolv_conf)
 }
 
 /// Returns the config drive's device path from the kernel command line.
@@ -111,9 +122,12 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
         .context(format_args!("create {}", directory.display()))
 }
 
+/// Returns the index of the interface that leads to the monitor.
 fn network_device() -> Option<u32> {
     let mut devices = fs::read_dir("/sys/class/net").ok()?.flatten().map(|entry| entry.path());
-    let device = devices.find(|device| device.join("device").exists())?;
+    let mac = GUEST_MAC.to_string();
+    let device =
+        devices.find(|device| fs::read_to_string(device.join("address")).is_ok_and(|found| found.trim() == mac))?;
     fs::read_to_string(device.join("ifindex")).ok()?.trim().parse().ok()
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use icefield_cgroup::group_for_monitor;
+use icefield_cgroup::{group_for_monitor, oom_score_adjustment};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use zeroize::Zeroizing;
 
@@ -72,8 +72,12 @@ pub(crate) fn take_secret_variables(spec: &LaunchSpec) -> Result<SecretValues, E
     Ok(variables.into_iter().map(|(name, value)| (name, Zeroizing::new(value))).collect())
 }
 
-/// Moves this process into the cgroups of the replica. It must have only one thread.
-pub(super) fn join_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
+/// Moves this process into the cgroups of the replica, and gives it its OOM score. It must have only one thread.
+pub(crate) fn join_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
+    if spec.max_memory() != Some(spec.memory) {
+        // This fails only if the inherited value is higher still.
+        let _ = std::fs::write("/proc/self/oom_score_adj", oom_score_adjustment(spec.memory).to_string());
+    }
     spec.groups.iter().try_for_each(|group| join_cgroup(group))
 }
 

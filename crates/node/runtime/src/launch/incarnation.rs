@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use icefield_plan::{NodeConfig, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
@@ -13,6 +14,9 @@ pub struct Incarnation {
     pub ports: BTreeMap<Name, u16>,
     /// The node's address.
     pub address: String,
+    /// Its own address in the cluster network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip: Option<Ipv4Addr>,
     /// Its volumes on the node's disk, by key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Name, VolumeId>,
@@ -32,6 +36,7 @@ impl Incarnation {
             revision: replica.revision,
             ports: replica.ports.clone(),
             address: node_config.address.clone(),
+            ip: replica.ip,
             volumes: replica.volume_ids(),
             restart: replica.restart,
         }
@@ -42,6 +47,7 @@ impl Incarnation {
         self.revision == replica.revision
             && self.ports == replica.ports
             && self.address == node_config.address
+            && self.ip == replica.ip
             && self.volumes == replica.volume_ids()
             && self.restart == replica.restart
     }

@@ -16,8 +16,8 @@ mod too_long;
 pub(crate) use copy::{pack, unpack};
 pub use environment_file::render_env_file;
 pub(crate) use exec::{
-    SecretValues, die_with_parent, enter_replica, exec_program, join_monitor_cgroups, run_task, take_secret_variables,
-    variables,
+    SecretValues, die_with_parent, enter_replica, exec_program, join_cgroups, join_monitor_cgroups, run_task,
+    take_secret_variables, variables,
 };
 pub use exec::{Task, read_spec};
 pub use exec_context::ExecContext;

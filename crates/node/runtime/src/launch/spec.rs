@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::ReplicaId;
-use icefield_spec::{Bytes, Millis, Name, Stop, Timestamp, VolumeSource};
+use icefield_spec::{Bytes, MemoryLimit, Millis, Name, Stop, Timestamp, VolumeSource};
 use serde::{Deserialize, Serialize};
 
 use super::background::foreground_option;
@@ -12,6 +12,7 @@ use super::{ExecContext, Incarnation};
 use crate::Account;
 use crate::data::Access;
 use crate::log::LogLimits;
+use crate::network::ReplicaNetwork;
 use crate::process::Process;
 use crate::time::Uptime;
 
@@ -44,8 +45,11 @@ pub struct LaunchSpec {
     pub stop_grace: Millis,
     /// The drain period after its removal from service discovery.
     pub drain: Millis,
-    /// The memory limit.
+    /// The memory request.
     pub memory: Bytes,
+    /// The memory limit, if it differs from the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_limit: Option<MemoryLimit>,
     /// The replica's current CPU and memory, if the cluster sizes it automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<icefield_spec::Size>,
@@ -72,6 +76,9 @@ pub struct LaunchSpec {
     /// The locks of the replica's volumes on this node, which its supervisor holds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<PathBuf>,
+    /// The directories of the shared volumes among them, each with the lock and the data. Other supervisors hold these locks too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_volumes: Vec<PathBuf>,
     /// True for a job, which is never restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once: bool,
@@ -93,6 +100,22 @@ const fn is_zero(number: &u32) -> bool {
 }
 
 impl LaunchSpec {
+    /// True if `path` is the lock or the data directory of a shared local volume.
+    pub fn is_of_shared_volume(&self, path: &std::path::Path) -> bool {
+        self.shared_volumes.iter().any(|volume| path.starts_with(volume))
+    }
+
+    /// Returns the memory limit of the program; `None` if it is unlimited.
+    pub fn max_memory(&self) -> Option<Bytes> {
+        self.memory_limit.map_or(Some(self.memory), MemoryLimit::bytes)
+    }
+
+    /// Returns the memory limit of the replica's cgroups, which includes the overhead of its sandbox.
+    pub fn max_cgroup_memory(&self) -> Option<Bytes> {
+        let overhead = self.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
+        Some(Bytes::new(self.max_memory()?.get().saturating_add(overhead)))
+    }
+
     /// Returns the TCP ports that are reserved for the replica.
     pub fn tcp_ports(&self) -> impl Iterator<Item = (&Name, u16)> {
         self.incarnation
@@ -152,8 +175,8 @@ impl ProgramSpec {
 pub struct SandboxSpec {
     /// The name of the driver.
     pub driver: String,
-    /// True if a port forwarder accepts connections on the replica's behalf.
-    pub forwards_ports: bool,
+    /// The sandbox's own address and its ports, unless it uses the network of the host.
+    pub(crate) network: Option<ReplicaNetwork>,
     /// The sandbox's memory overhead, on top of the unit's limit.
     pub overhead: Bytes,
     /// Opaque driver-specific settings.
@@ -210,10 +233,25 @@ pub struct SystemdConfig {
 /// The secret variables of a program. No record contains their values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretVariables {
-    /// The names of the variables.
+    /// The names of the variables, without those of sidecars and init steps.
     pub names: Vec<String>,
-    /// The tmpfs file that holds their values until the program starts. Reading it deletes it.
+    /// The tmpfs file that holds all values by [`Self::key`] until the program starts. Reading it deletes it.
     pub file: PathBuf,
+}
+
+impl SecretVariables {
+    /// Returns the key in [`Self::file`] of a variable of `task`, or of the main program. No name contains the separator.
+    pub fn key(task: Option<&Name>, variable: &str) -> String {
+        task.map_or_else(|| variable.to_owned(), |task| format!("{task}={variable}"))
+    }
+
+    /// Reverses [`Self::key`]. Returns `None` if the variable belongs to another container.
+    pub(crate) fn name<'a>(task: Option<&Name>, key: &'a str) -> Option<&'a str> {
+        match key.split_once('=') {
+            Some((owner, variable)) => (owner == task?.as_str()).then_some(variable),
+            None => task.is_none().then_some(key),
+        }
+    }
 }
 
 /// `process.json`: the process of a run.
@@ -262,8 +300,8 @@ pub enum Outcome {
     },
     /// The process was killed by a signal.
     Signalled { signal: i32 },
-    /// The process was OOM-killed for exceeding its memory limit.
-    OutOfMemory { limit: Bytes },
+    /// The process was OOM-killed for exceeding its memory limit, or the memory of its node.
+    OutOfMemory { limit: Option<Bytes> },
     /// The supervisor killed the program because its node could not renew its lease.
     Fenced,
     /// The agent killed the program because it had taken a port of `owner`.
@@ -311,7 +349,10 @@ impl fmt::Display for Outcome {
                 Some(name) => write!(f, "killed by {name}"),
                 None => write!(f, "killed by signal {signal}"),
             },
-            Self::OutOfMemory { limit } => write!(f, "OOM-killed: out of memory (limit {limit})"),
+            Self::OutOfMemory { limit: None } => {
+                f.write_str("OOM-killed: its node ran out of memory; reserve more memory")
+            }
+            Self::OutOfMemory { limit: Some(limit) } => write!(f, "OOM-killed: out of memory (limit {limit})"),
             Self::Fenced => f.write_str("fenced: the singleton was killed because its node could not renew its lease"),
             Self::TookPort { port, owner } => {
                 write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
@@ -369,7 +410,7 @@ mod tests {
         );
         assert_eq!(words(Outcome::Signalled { signal: 9 }), "killed by SIGKILL");
         assert_eq!(words(Outcome::Signalled { signal: 40 }), "killed by signal 40");
-        let limit = Bytes::new(64 << 20);
+        let limit = Some(Bytes::new(64 << 20));
         assert_eq!(words(Outcome::OutOfMemory { limit }), "OOM-killed: out of memory (limit 64MiB)");
     }
 }

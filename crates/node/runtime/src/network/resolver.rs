@@ -1,84 +1,103 @@
-//! The DNS forwarder inside a sandbox. It relays queries to the agent, because `resolv.conf` cannot specify the agent's port.
+//! The DNS server of a sandbox. Its sockets are in the sandbox's network namespace, and its process is in the host's. It responds from a
+//! file, so it works while the agent is down.
 
+use std::fs::{self, File};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use icefield_dns::{ReplicaResolver, serve_replica};
 
-/// The address within the sandbox. It is Docker's, which some configurations name.
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The maximum number of concurrent queries and connections. Further ones are dropped, and clients retry.
-const MAX_CONCURRENT: usize = 64;
-/// The timeout for a UDP query or a TCP connection.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum UDP message size, in bytes.
-const MAX_MESSAGE_BYTES: usize = 4_096;
+use super::{MONITOR_ADDRESS, ReplicaNetwork, namespace};
+use crate::context::Context as _;
+use crate::data::ReplicaDir;
+use crate::driver::sandbox::run_tool;
+use crate::launch::{LaunchSpec, enter_replica, read_spec};
 
-/// The settings of the name server in a sandbox.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Resolver {
-    /// The address of the agent's name server.
-    pub(crate) upstream: SocketAddr,
-    /// The DNS search domains, most specific first.
-    pub(crate) search: Vec<String>,
+/// The server's address in a container. It is Docker's, which some configurations name.
+pub(crate) const CONTAINER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub(super) const DNS_PORT: u16 = 53;
+const NFT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The sockets of a DNS server.
+pub(crate) struct DnsSockets {
+    pub(crate) udp: UdpSocket,
+    pub(crate) tcp: TcpListener,
 }
 
-impl Resolver {
-    /// Returns the text of `/etc/resolv.conf`.
-    pub(crate) fn configuration(&self) -> String {
-        format!("nameserver {ADDRESS}\nsearch {}\n", self.search.join(" "))
+impl DnsSockets {
+    fn bind(address: Ipv4Addr, port: u16) -> io::Result<Self> {
+        Ok(Self { udp: UdpSocket::bind((address, port))?, tcp: TcpListener::bind((address, port))? })
     }
 
-    /// Opens the sockets in the network namespace of the calling thread.
-    pub(crate) fn bind() -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
-        Ok((std::net::UdpSocket::bind((ADDRESS, 53))?, std::net::TcpListener::bind((ADDRESS, 53))?))
+    /// Binds random ports in the caller's network namespace, and redirects DNS for [`CONTAINER_ADDRESS`] to them. The container can
+    /// then bind port 53 itself. `path` is searched for `nft`.
+    pub(crate) fn bind_in_container(path: &str) -> io::Result<Self> {
+        let sockets = Self::bind(CONTAINER_ADDRESS, 0)?;
+        let udp = sockets.udp.local_addr()?;
+        let tcp = sockets.tcp.local_addr()?;
+        let rules = format!(
+            "table ip icefield_dns {{
+                chain output {{
+                    type nat hook output priority -100;
+                    ip daddr {CONTAINER_ADDRESS} udp dport {DNS_PORT} dnat to {udp};
+                    ip daddr {CONTAINER_ADDRESS} tcp dport {DNS_PORT} dnat to {tcp};
+                }};
+            }}"
+        );
+        run_tool(Command::new("nft").env_clear().env("PATH", path).arg(rules).stdin(Stdio::null()), NFT_TIMEOUT)?;
+        Ok(sockets)
     }
 
-    /// Answers the queries that arrive at the sockets, in tasks of the current runtime.
-    pub(crate) fn serve(&self, udp: std::net::UdpSocket, tcp: std::net::TcpListener) -> io::Result<()> {
-        udp.set_nonblocking(true)?;
-        tcp.set_nonblocking(true)?;
-        tokio::spawn(relay_datagrams(Arc::new(UdpSocket::from_std(udp)?), self.upstream));
-        tokio::spawn(relay_connections(TcpListener::from_std(tcp)?, self.upstream));
-        Ok(())
-    }
-}
-
-async fn relay_datagrams(socket: Arc<UdpSocket>, upstream: SocketAddr) {
-    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
-    let own: SocketAddr =
-        if upstream.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
-    loop {
-        let mut message = vec![0; MAX_MESSAGE_BYTES];
-        let Ok((length, client)) = socket.recv_from(&mut message).await else { continue };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
-        let socket = Arc::clone(&socket);
-        tokio::spawn(timeout(TIMEOUT, async move {
-            let _place = place;
-            let asking = UdpSocket::bind(own).await?;
-            asking.connect(upstream).await?;
-            asking.send(&message[..length]).await?;
-            let length = asking.recv(&mut message).await?;
-            socket.send_to(&message[..length], client).await
-        }));
-    }
-}
-
-async fn relay_connections(listener: TcpListener, upstream: SocketAddr) {
-    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
-        let Ok((mut client, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
+    /// Responds to the replica's queries, in tasks of the current runtime.
+    pub(crate) fn serve(self, spec: &LaunchSpec) -> io::Result<()> {
+        let attachment = &ReplicaNetwork::required(spec)?.attachment;
+        let resolver = ReplicaResolver {
+            names: attachment.names.clone(),
+            service: spec.replica.service.clone(),
+            address: attachment.address,
         };
-        tokio::spawn(timeout(TIMEOUT, async move {
-            let _place = place;
-            tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(upstream).await?).await
-        }));
+        serve_replica(self.udp, self.tcp, resolver)
+    }
+}
+
+/// Serves DNS to the guest behind the network namespace at `path`, as the replica's user.
+pub(super) fn start_for_guest(dirs: &ReplicaDir, path: &Path) -> io::Result<()> {
+    let spec = read_spec(dirs).map_err(io::Error::other)?;
+    let bound = namespace::in_thread(|| {
+        namespace::enter(&File::open(path)?)?;
+        Ok([DnsSockets::bind(MONITOR_ADDRESS, DNS_PORT)?, DnsSockets::bind(CONTAINER_ADDRESS, DNS_PORT)?])
+    });
+    let bound = bound.context("serve DNS to the guest")?;
+    enter_replica(&spec, dirs).map_err(io::Error::other)?;
+    bound.into_iter().try_for_each(|sockets| sockets.serve(&spec))
+}
+
+/// Returns the text of `/etc/resolv.conf` for a sandbox whose DNS server is at `server`.
+pub(crate) fn resolv_conf(server: Ipv4Addr) -> String {
+    with_search_list(server, &fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+}
+
+fn with_search_list(server: Ipv4Addr, of_host: &str) -> String {
+    // With `ndots:0`, the name of a service wins over a host in one of the search domains.
+    let mut text = format!("nameserver {server}\noptions ndots:0\n");
+    let is_search_list = |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain"));
+    if let Some(line) = of_host.lines().rfind(is_search_list) {
+        text.extend([line, "\n"]);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_search_list_of_the_host_is_kept() {
+        let host = "domain a.test\nnameserver 192.0.2.1\nsearch b.test c.test\n# search d.test\noptions ndots:5\n";
+        let expected = "nameserver 127.0.0.11\noptions ndots:0\nsearch b.test c.test\n";
+        assert_eq!(with_search_list(CONTAINER_ADDRESS, host), expected);
     }
 }

@@ -18,9 +18,18 @@ pub struct RunLock {
 impl RunLock {
     /// Takes the lock at `path`; `None` if another process holds it.
     pub fn take(path: &Path) -> io::Result<Option<Self>> {
+        Self::lock(path, FlockOperation::NonBlockingLockExclusive)
+    }
+
+    /// Takes the lock at `path` together with others; `None` if a process holds it exclusively.
+    pub(crate) fn take_shared(path: &Path) -> io::Result<Option<Self>> {
+        Self::lock(path, FlockOperation::NonBlockingLockShared)
+    }
+
+    fn lock(path: &Path, operation: FlockOperation) -> io::Result<Option<Self>> {
         // Anybody who can read the file could lock it.
-        let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-        match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
+        let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).mode(0o600).open(path)?;
+        match fcntl_lock(&file, operation) {
             Ok(()) => Ok(Some(Self { _file: file })),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => Ok(None),
             Err(error) => Err(error.into()),

@@ -12,7 +12,7 @@
 //! which first acquires a controlling terminal, or `shim pack` and `shim unpack` (`copy`).
 //!
 //! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
-//! the network of a container, and `shim guest` runs within a virtual machine (`guest`).
+//! the network of a container, `shim mounts` its volumes, `shim network` has the helpers of [`crate::network`], and `shim guest` runs within a virtual machine (`guest`).
 //!
 //! To stop a replica, the agent writes a `StopRequest` to the directory and sends the supervisor SIGTERM. The supervisor sends the stop
 //! signal to the workload and its descendants, and kills whatever remains after the grace period (`running_program`).
@@ -34,9 +34,10 @@ use std::path::PathBuf;
 pub use fence::extend_deadline;
 pub use supervise::STARTED_LINE;
 
-use crate::driver::network_hook;
+use crate::driver::{network_hook, set_up_mounts};
 use crate::guest::guest_main;
 use crate::launch::{EXIT_INTERNAL_ERROR, Task};
+use crate::network::network_main;
 
 /// Runs as a supervisor. `args` are the arguments after the hidden subcommand that `AgentConfig::shim_command` names. Returns the
 /// exit status.
@@ -54,7 +55,9 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
         },
         [Some("pack"), _, _] => task(Task::Pack(PathBuf::from(&args[2]))),
         [Some("unpack"), _, _] => task(Task::Unpack(PathBuf::from(&args[2]))),
-        [Some("hook"), _, Some(node)] => network_hook(&PathBuf::from(&args[1]), *node == "local"),
+        [Some("hook"), _] => network_hook(&PathBuf::from(&args[1])),
+        [Some("network"), ..] => network_main(&args[1..]),
+        [Some("mounts"), _] => set_up_mounts(&PathBuf::from(&args[1])),
         [Some("guest"), ..] => guest_main(&args[1..]),
         [Some("session"), _, Some(agent), _, ..] => session::run(&PathBuf::from(&args[1]), agent, &args[3..]),
         [Some("check"), _, Some(limit), _, ..] => {

@@ -50,7 +50,8 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     let mut volume_locks = Vec::new();
     for lock in &spec.locks {
         let in_use = || fail(format!("the replica's volumes are in use: another process holds {}", lock.display()));
-        volume_locks.push(RunLock::take(lock)?.ok_or_else(in_use)?);
+        let taken = if spec.is_of_shared_volume(lock) { RunLock::take_shared(lock) } else { RunLock::take(lock) };
+        volume_locks.push(taken?.ok_or_else(in_use)?);
     }
     set_child_subreaper(Some(getpid()))?;
     let signals = Signals::receive()?;
@@ -76,7 +77,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
         Ok(message) if !message.is_empty() => Outcome::NotStarted { message },
         _ if end.fenced => Outcome::Fenced,
         _ if let Some(outcome) = spec.sandbox.as_ref().and_then(|_| RunProgress::outcome(dirs)) => outcome,
-        _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: spec.memory },
+        _ if end.out_of_memory && was_killed(end.status) => Outcome::OutOfMemory { limit: spec.max_memory() },
         _ => outcome(end),
     };
     let record = ExitRecord { run: spec.run, outcome, at };

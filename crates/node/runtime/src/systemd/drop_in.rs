@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use icefield_cgroup::oom_score_adjustment;
 use icefield_emit::{cpu_weight, is_plain_path, kill_mode, stop_timeout, unit_argument, unit_assignment};
 use icefield_plan::ReplicaId;
-use icefield_spec::{Bytes, Cpu, Unit};
+use icefield_spec::{MemoryLimit, Size, Unit};
 
 use crate::launch::ProgramSpec;
 
@@ -40,7 +41,10 @@ impl DropIn<'_> {
             unit_argument(&mut out, argument);
         }
         let _ = writeln!(out, "\nWorkingDirectory={}", path(&program.directory));
-        out.push_str(&limits(unit.cpu, unit.memory));
+        out.push_str(&limits(unit.size(), unit.memory_limit));
+        if unit.is_burstable() {
+            let _ = writeln!(out, "OOMScoreAdjust={}", oom_score_adjustment(unit.memory));
+        }
         if self.has_own_user {
             out.push_str("TasksMax=15%\n");
         }
@@ -70,8 +74,12 @@ pub(crate) fn service(header: &str, ReplicaId { service, index }: &ReplicaId) ->
 }
 
 /// Returns a service's resource control directives.
-pub(crate) fn limits(cpu: Cpu, memory: Bytes) -> String {
-    format!("CPUWeight={}\nMemoryMax={}\n", cpu_weight(cpu), memory.get())
+pub(crate) fn limits(size: Size, memory_limit: Option<MemoryLimit>) -> String {
+    let max = match memory_limit.unwrap_or(MemoryLimit::AtMost(size.memory)) {
+        MemoryLimit::AtMost(bytes) => bytes.get().to_string(),
+        MemoryLimit::Unlimited => "infinity".to_owned(),
+    };
+    format!("CPUWeight={}\nMemoryMax={max}\n", cpu_weight(size.cpu))
 }
 
 /// Renders a replica's target unit.
@@ -85,7 +93,7 @@ fn path(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Millis, Run, Stop, StopSignal, StopTarget};
+    use icefield_spec::{Bytes, Cpu, Millis, Run, Stop, StopSignal, StopTarget};
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_plan::{NodeConfig, ReplicaId};
-use icefield_spec::{Run, Unit};
+use icefield_spec::{Run, Unit, is_shell_name};
 use tokio::time::{Instant, sleep};
 
 use super::drop_in::{self, DropIn};
@@ -74,9 +74,13 @@ impl Systemd {
     /// True if systemd runs replicas of `unit` here.
     ///
     /// Some `nix(…)` services need a supervisor instead. It fences a singleton when the node's lease expires, even if the agent is down. It
-    /// also records the result of a job, and holds the locks of local volumes.
+    /// also records the result of a job, holds the locks of local volumes, and sets variables whose names systemd rejects.
     pub fn runs(&self, unit: &Unit) -> bool {
-        matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_pinned()
+        matches!(unit.run, Run::Nix { .. })
+            && !unit.once
+            && !unit.is_singleton()
+            && !unit.is_pinned()
+            && unit.env.keys().chain(unit.secret_env.keys()).all(|name| is_shell_name(name))
     }
 
     /// Returns the units that make up a replica.

@@ -69,7 +69,7 @@ impl UnitState {
     }
 
     /// Returns the termination reason. `limit` is the unit's memory limit.
-    pub fn outcome(&self, limit: Bytes) -> Outcome {
+    pub fn outcome(&self, limit: Option<Bytes>) -> Outcome {
         let unknown = |message: &str| Outcome::Unknown { message: message.to_owned() };
         if !self.load_error.is_empty() {
             return Outcome::NotStarted { message: format!("systemd cannot load the unit: {}", self.load_error) };
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn an_exit_is_described_by_its_cause() {
         let limit = Bytes::new(64 << 20);
-        let words = |text: &str| state(text).outcome(limit).to_string();
+        let words = |text: &str| state(text).outcome(Some(limit)).to_string();
         let ended = |result: &str, code: i32, status: i32| {
             words(&format!(
                 "ActiveState=failed\nResult={result}\nExecMainPID=5\nExecMainCode={code}\nExecMainStatus={status}"

@@ -2,7 +2,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use icefield_spec::Size;
+use icefield_spec::{MemoryLimit, Size};
 
 use super::drop_in::limits;
 use crate::data::record;
@@ -35,8 +35,8 @@ impl SystemdUnits {
     }
 
     /// Updates the CPU and memory limits in the unit files. systemd applies them to the running units on `daemon-reload`.
-    pub fn resize(&mut self, from: Size, to: Size) -> io::Result<()> {
-        let [from, to] = [from, to].map(|size| format!("\n{}", limits(size.cpu, size.memory)));
+    pub fn resize(&mut self, from: Size, to: Size, memory_limit: Option<MemoryLimit>) -> io::Result<()> {
+        let [from, to] = [from, to].map(|size| format!("\n{}", limits(size, memory_limit)));
         for text in self.files.values_mut() {
             *text = text.replace(&from, &to);
         }

@@ -29,6 +29,7 @@ impl HardRule for Privilege {
             icefield_spec::Privilege::User(user) => format!("{agent} run as {user}"),
             icefield_spec::Privilege::Group(group) => format!("{agent} be in the group {group}"),
             icefield_spec::Privilege::Capability(capability) => format!("{agent} have the capability {capability}"),
+            icefield_spec::Privilege::Bridge(bridge) => format!("{agent} join the bridge {bridge}"),
         }
     }
 

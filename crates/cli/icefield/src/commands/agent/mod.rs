@@ -15,7 +15,7 @@ use icefield_command::environment::variable;
 use icefield_command::token_argument::join_token;
 use icefield_pki::{Identity, JoinToken};
 use icefield_provision::install::AGENT_PORT;
-use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
+use icefield_spec::{BridgeName, Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
 use rustix::process::geteuid;
 
 use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
@@ -76,6 +76,9 @@ pub(crate) struct AgentArgs {
     /// Allow services to request this Linux capability, such as NET_ADMIN; may be repeated
     #[arg(long, env = "ICEFIELD_ALLOW_CAPABILITY", value_name = "CAPABILITY", value_delimiter = ',')]
     allow_capability: Vec<Capability>,
+    /// Allow microVMs to join this bridge of the host, where no network policy applies; may be repeated
+    #[arg(long, env = "ICEFIELD_ALLOW_BRIDGE", value_name = "BRIDGE", value_delimiter = ',')]
+    allow_bridge: Vec<BridgeName>,
     /// Allow services to reach the cloud metadata service, which --manage-host blocks. It exposes the machine's credentials and join token
     #[arg(long, env = "ICEFIELD_ALLOW_CLOUD_METADATA")]
     allow_cloud_metadata: bool,
@@ -239,7 +242,8 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
     let users = arguments.allow_user.iter().cloned().map(Privilege::User);
     let groups = arguments.allow_group.iter().cloned().map(Privilege::Group);
     let capabilities = arguments.allow_capability.iter().copied().map(Privilege::Capability);
-    let allowed: Vec<Privilege> = users.chain(groups).chain(capabilities).collect();
+    let bridges = arguments.allow_bridge.iter().cloned().map(Privilege::Bridge);
+    let allowed: Vec<Privilege> = users.chain(groups).chain(capabilities).chain(bridges).collect();
     match (geteuid().is_root(), is_fleet, allowed.first()) {
         (true, true, _) => Ok(ServiceUsers::Own { allowed }),
         (true, false, _) => Ok(ServiceUsers::Named),

@@ -11,7 +11,7 @@ use icefield_spec::Spec;
 
 use crate::args::build::BuildArgs;
 use crate::build_view::BuildView;
-use crate::commands::ComposeDirectory;
+use crate::compose::ComposeDirectory;
 use crate::output;
 use crate::source::Source;
 
@@ -34,7 +34,7 @@ struct Starlark;
 
 impl Evaluator for Starlark {
     fn project(&self, directory: &Path) -> impl ProjectFiles {
-        ComposeDirectory(directory.into())
+        ComposeDirectory::confined(directory.into())
     }
 
     fn evaluate(

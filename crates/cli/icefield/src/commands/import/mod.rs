@@ -1,4 +1,4 @@
-pub(crate) mod compose;
+mod compose;
 mod flake;
 
 use std::collections::BTreeMap;
@@ -15,17 +15,21 @@ use parking_lot::Mutex;
 
 use self::flake::{Imported, name_of};
 use crate::args::build::NixArgs;
+use crate::compose::{ComposeArgs, ComposeProject, is_compose_project};
 use crate::output;
 use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
+use crate::source::variables;
 
 /// Converts Compose files, Kubernetes manifests or NixOS flakes
 ///
 /// Compose services and Kubernetes workloads become services and jobs, with a note on everything that is not converted. Each of a flake's
 /// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with its own base: `icefield apply` then deploys that
 /// configuration, with the agent added.
+///
+/// Exit code 3: the file was written, but something will not work. The output ends with those notes.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, Kubernetes manifests (- for stdin), a directory with those or with a flake, a hive.nix, or a flake reference like
+    /// A Compose file or Kubernetes manifests (- for stdin), a directory with those or with a flake, a hive.nix, or a flake reference like
     /// github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
@@ -44,6 +48,11 @@ pub(crate) struct ImportArgs {
     /// Let a flake or a hive read everything that you can read; use it only for those that you trust
     #[arg(long)]
     impure: bool,
+    /// Set a variable of a Compose file; may be repeated
+    #[arg(short = 'D', long, value_name = "NAME=VALUE")]
+    define: Vec<String>,
+    #[command(flatten)]
+    compose: ComposeArgs,
     #[command(flatten)]
     nix: NixArgs,
     #[command(flatten)]
@@ -55,6 +64,9 @@ const MAX_PARALLEL: usize = 4;
 
 impl ImportArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
+        if self.compose.is_given() {
+            return Ok(None);
+        }
         let import = ManifestImport {
             on: &self.on,
             source: Path::new(&self.flake),
@@ -67,10 +79,11 @@ impl ImportArgs {
 
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let out = arguments.out.as_deref();
-    if let Some(file) = compose::find_compose_file(Path::new(&arguments.flake)) {
-        let cluster = arguments.cluster.as_ref().map(Name::as_str);
-        write(out, &compose::starlark(&file, out, cluster)?)?;
-        return Ok(0);
+    let given = Path::new(&arguments.flake);
+    let is_compose = given == Path::new("-") || is_compose_project(given) && !given.join("flake.nix").exists();
+    if is_compose || arguments.compose.is_given() {
+        let project = ComposeProject::new(given, &arguments.compose, variables(&arguments.define)?)?;
+        return compose::run(&project, out, arguments.cluster.as_ref().map(Name::as_str));
     }
     let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);
     let directory = directory(&arguments.flake)?;

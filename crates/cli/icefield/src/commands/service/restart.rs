@@ -96,7 +96,7 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
     };
     let because = row.message.as_ref().map_or_else(String::new, |message| format!(": {message}"));
     match row.state {
-        ReplicaState::Healthy => WaitState::Done(format!("{replica} is restarted")),
+        ReplicaState::Healthy | ReplicaState::Completed => WaitState::Done(format!("{replica} is restarted")),
         _ if row.restarts >= MAX_EXITS => {
             WaitState::Failed(format!("{replica} exited {} times{because}", row.restarts))
         }

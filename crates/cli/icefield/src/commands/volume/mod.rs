@@ -37,16 +37,16 @@ enum VolumeCommand {
     /// Moves the volumes of a replica to another node, and the replica with them
     ///
     /// The replica stops, its volumes are copied and verified, and it starts on the target node. On failure, it resumes on the source node.
-    /// The original is kept until `icefield volume remove` deletes it.
+    /// The original is kept until `icefield volume remove` deletes it. Services that share volumes move together.
     Move(MoveArgs),
     /// Cancels a move; the replica resumes on the source node
     Cancel {
-        /// The replica, like db/0
+        /// The replica (db/0) or the shared volume (shared:media)
         owner: VolumeOwner,
     },
     /// Saves the volumes of a replica to a tar archive
     ///
-    /// The replica is stopped during the export, so that the archive is consistent. Network volumes are skipped.
+    /// The replica and all that share its volumes are stopped during the export, so that the archive is consistent. Network volumes are skipped.
     Export(ExportArgs),
     /// Replaces the volumes of a replica by those of a tar archive
     ///
@@ -56,7 +56,7 @@ enum VolumeCommand {
     ///
     /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed.
     Release {
-        /// The replica, like db/0, or the job
+        /// The replica (db/0), the job, or the shared volume (shared:media)
         owner: VolumeOwner,
         /// Skip the confirmation prompt
         #[arg(short, long)]
@@ -67,7 +67,7 @@ enum VolumeCommand {
     /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
     /// first: `icefield service scale db 0`.
     Use {
-        /// The replica, like db/0, or the job
+        /// The replica (db/0), the job, or the shared volume (shared:media)
         owner: VolumeOwner,
         /// The node with the volumes
         node: Name,
@@ -97,7 +97,7 @@ enum VolumeCommand {
     },
     /// Deletes orphaned volumes, with all their data
     Remove {
-        /// The former owner: a replica, like db/0, or a job
+        /// The former owner: a replica (db/0), a job, or a shared volume (shared:media)
         owner: VolumeOwner,
         /// The node with the volumes
         node: Name,
@@ -168,9 +168,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
     })
 }
 
-/// Resolves the owner's fully qualified name. Owners that are no longer declared must already be qualified.
+/// Resolves the owner's fully qualified name. Shared volumes, and owners that are no longer declared must already be qualified.
 pub(super) async fn full_owner(client: &Client, owner: &VolumeOwner) -> Result<VolumeOwner, CommandError> {
-    Ok(VolumeOwner { service: full_name(client, &owner.service).await?, index: owner.index })
+    if owner.shared {
+        return Ok(owner.clone());
+    }
+    Ok(VolumeOwner { service: full_name(client, &owner.service).await?, ..owner.clone() })
 }
 
 async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {

@@ -23,7 +23,7 @@ const ASSUMED_RATE: u64 = 110 << 20;
 /// The arguments of `icefield volume move`.
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
-    /// The replica, like db/0
+    /// The replica (db/0) or the shared volume (shared:media)
     owner: VolumeOwner,
     /// The node that gets its volumes
     node: Name,
@@ -63,6 +63,9 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
             .hint("see `icefield events` for the reason; the replica keeps running there"));
     }
     output::line(&format!("the volumes of {owner} are on {node}"))?;
+    if owner.shared {
+        return Ok(0);
+    }
     let healthy = wait_until_healthy(client, owner).await?;
     output::line(&match healthy {
         true => format!("{owner} runs there; it was down for {}", seconds(begin.elapsed())),
@@ -78,13 +81,15 @@ async fn moving_to(client: &Client, owner: &VolumeOwner) -> Result<Option<Name>,
 }
 
 fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> String {
-    let VolumeMovePreview { from, size, free, runs, .. } = preview;
+    let VolumeMovePreview { from, size, free, runs, sharing, .. } = preview;
     let sizes = format!("{} to copy from {from} to {node}, which has {} free", amount(*size), amount(*free));
     if !runs {
         return sizes;
     }
     let time = Duration::from_secs(size.get() / ASSUMED_RATE + 1);
-    format!("{sizes}\n{owner} will be down during the copy: about {} at 1 Gbit/s", seconds(time))
+    let users: Vec<&str> = sharing.iter().map(|user| user.as_str()).collect();
+    let stopped = if users.is_empty() { owner.to_string() } else { users.join(", ") };
+    format!("{sizes}\n{stopped} will be down during the copy: about {} at 1 Gbit/s", seconds(time))
 }
 
 /// Shows the progress of a move until it is over.

@@ -29,7 +29,11 @@ impl RolloutView<'_> {
     fn overlap_hint(&self, extra: &ReplicaView<'_>) -> &'static str {
         let node = |replica: &ReplicaView<'_>| replica.assignment.map(|assignment| assignment.node.clone());
         let shares_node = self.own.iter().any(|replica| node(replica) == node(extra));
-        if self.optional_surge().is_some() && self.service.unit.ports.is_empty() && shares_node {
+        if self.optional_surge().is_some()
+            && self.service.unit.ports.is_empty()
+            && !self.service.unit.run.has_own_network()
+            && shares_node
+        {
             "; it ran alongside the old replica, so if it listens on a fixed port, declare that in `ports`"
         } else {
             ""

@@ -163,7 +163,8 @@ impl<'a> RolloutView<'a> {
     /// Returns true if a surge replica starts before any is taken down, capacity permitting. Old revisions count too: a replica still holds
     /// its volume or fixed port while the new revision drops it.
     fn prefers_surge(&self) -> bool {
-        let may_overlap = |unit: &Unit| unit.is_stateless() && unit.ports.values().all(|port| port.number().is_none());
+        let may_overlap =
+            |unit: &Unit| unit.is_stateless() && unit.host_ports().values().all(|port| port.number().is_none());
         let mut assigned = self.own.iter().filter_map(|replica| self.record.units.get(&replica.assignment?.revision));
         self.service.update.prefer_surge
             && self.service.is_stateless()

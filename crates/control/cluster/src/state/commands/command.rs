@@ -5,6 +5,7 @@ use icefield_api::{
     RepositoryChange, RolloutAction, Stack, StateVersion, SyncStep, SystemEntry,
 };
 use icefield_placement::{Change, ReplicaId};
+use icefield_plan::NodeLink;
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -109,6 +110,9 @@ pub enum Command {
         address: String,
         /// The URL of the agent's own API.
         api: String,
+        /// The node's connection to the cluster network.
+        #[serde(default, skip_serializing_if = "NodeLink::is_default")]
+        link: NodeLink,
         /// The machine's capacity.
         capacity: Capacity,
         /// The agent's drivers.

@@ -153,8 +153,8 @@ impl State {
             Command::RevertEvacuation { at, seen, node, changes } => {
                 self.revert_evacuation(version, (at, seen), node, changes)
             }
-            Command::Register { at, node, address, api, capacity, drivers, started } => {
-                let facts = register::NodeFacts { address, api, capacity, drivers, started };
+            Command::Register { at, node, address, api, link, capacity, drivers, started } => {
+                let facts = register::NodeFacts { address, api, link, capacity, drivers, started };
                 Ok(self.register(at, node, facts))
             }
             Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),
@@ -199,6 +199,7 @@ impl State {
             Ok(Effect::Nothing) => return Applied::Unchanged(self.version),
             Ok(Effect::Noted) => {}
             Ok(Effect::Basis) => {
+                self.update_network(is_spec);
                 self.basis = version;
                 if let Some(record) = steered.and_then(|service| self.services.get_mut(&service)) {
                     record.basis = version;

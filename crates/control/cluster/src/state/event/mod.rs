@@ -169,6 +169,11 @@ impl EventDetails {
     /// Returns the namespace of its subject. Notes have theirs only as text, so all are found that way.
     fn namespace(&self) -> Option<Name> {
         let subject = self.subject();
+        if let Ok(owner) = subject.parse::<icefield_api::VolumeOwner>()
+            && owner.shared
+        {
+            return owner.service.namespace()?.parse().ok();
+        }
         match subject.split_once(' ') {
             Some(("gitops", name)) => Some(name.parse::<StackName>().ok()?.team().clone()),
             Some(("service" | "job" | "secret", name)) => name.split_once('/')?.0.parse().ok(),

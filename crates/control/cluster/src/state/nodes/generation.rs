@@ -22,6 +22,7 @@ impl State {
     /// Starts a new generation for each of `nodes` whose config has changed.
     pub(in crate::state) fn refresh_node_configs<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Name>) {
         for node in nodes {
+            self.allocate_replica_addresses(node);
             let Some(hash) = self.plan(node).map(|plan| plan.hash()) else { continue };
             if let Some(record) = self.nodes.get_mut(node)
                 && record.hash != Some(hash)
@@ -35,6 +36,7 @@ impl State {
     fn plan(&self, node: &Name) -> Option<NodeConfig> {
         let mut plan = self.config_without_system(node)?;
         plan.nixos = self.planned_system(node);
+        self.fill_network(&mut plan);
         self.fill_volumes(&mut plan);
         self.fill_restarts(&mut plan);
         self.fill_sizes(&mut plan);

@@ -1,10 +1,11 @@
 //! Node records, and the actions on them: cordon, drain, uncordon and remove.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_api::{Capacity, NodeAction};
 use icefield_pki::Identity;
-use icefield_plan::GenerationNumber;
+use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,14 @@ pub struct NodeRecord {
     pub address: String,
     /// The URL of the agent's own API.
     pub api: String,
+    /// The node's connection to the cluster network.
+    #[serde(default, skip_serializing_if = "NodeLink::is_default")]
+    pub link: NodeLink,
+    /// The index of its subnet; `None` once another node has taken it over from a removed one.
+    pub subnet: Option<u32>,
+    /// The index of each sandbox's address within the subnet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replica_addresses: BTreeMap<ReplicaId, u32>,
     /// The machine's capacity.
     pub capacity: Capacity,
     /// The agent's drivers.

@@ -1,5 +1,7 @@
+use std::collections::BTreeMap;
+
 use icefield_api::Capacity;
-use icefield_plan::GenerationNumber;
+use icefield_plan::{GenerationNumber, NodeLink};
 use icefield_spec::{FleetNode, Machine, Name, Size, Timestamp};
 
 use crate::state::event::{EventDetails, NodeEvent};
@@ -10,6 +12,7 @@ use crate::state::{Effect, NodeRecord, State};
 pub(in crate::state) struct NodeFacts {
     pub(in crate::state) address: String,
     pub(in crate::state) api: String,
+    pub(in crate::state) link: NodeLink,
     pub(in crate::state) capacity: Capacity,
     pub(in crate::state) drivers: Vec<String>,
     pub(in crate::state) started: Timestamp,
@@ -28,7 +31,7 @@ impl State {
 
     /// Records the facts of a node.
     pub(in crate::state) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
-        let NodeFacts { address, api, capacity, drivers, started } = facts;
+        let NodeFacts { address, api, link, capacity, drivers, started } = facts;
         let event = match self.nodes.get_mut(&node) {
             None => {
                 let record = NodeRecord {
@@ -37,6 +40,9 @@ impl State {
                     capacity,
                     drivers,
                     started,
+                    link,
+                    subnet: None,
+                    replica_addresses: BTreeMap::new(),
                     lost: false,
                     removed: false,
                     cordoned: false,
@@ -52,6 +58,7 @@ impl State {
                 let again = std::mem::take(&mut record.removed);
                 let same = record.address == address
                     && record.api == api
+                    && record.link == link
                     && record.capacity == capacity
                     && record.drivers == drivers;
                 if same && !again && record.started == started {
@@ -62,6 +69,7 @@ impl State {
                 record.lost &= !again;
                 record.address = address;
                 record.api = api;
+                record.link = link;
                 record.capacity = capacity;
                 record.drivers = drivers;
                 record.started = started;
@@ -73,6 +81,7 @@ impl State {
                 }
             }
         };
+        self.join_network(&node);
         // Other nodes copy volumes from the URL of its agent.
         let moving = self.moving_nodes();
         self.refresh_node_configs(moving.iter().chain([&node]));

@@ -133,7 +133,7 @@ impl State {
         if !self.declares_replica(replica) {
             return Err(PlaceRejection::Undeclared { replica: id() });
         }
-        if let Some(node) = self.pinned_to(replica).filter(|node| **node != to.node) {
+        if let Some(node) = self.pin_of_revision(replica, to.revision).filter(|node| **node != to.node) {
             return Err(PlaceRejection::Pinned { replica: id(), node: target(), pinned_to: node.clone() });
         }
         if let Some(node) = self.blocking_holder(replica, to) {

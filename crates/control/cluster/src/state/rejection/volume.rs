@@ -12,6 +12,12 @@ pub enum VolumeRejection {
     Daemon { owner: VolumeOwner },
     #[error("{owner} has no local volumes; see `icefield volume list`")]
     NoVolumes { owner: VolumeOwner },
+    #[error("{owner} has only shared volumes; name one instead, such as {shared}")]
+    OnlyShared { owner: VolumeOwner, shared: VolumeOwner },
+    #[error("only jobs use {owner}, and the volumes of jobs cannot move")]
+    OnlyJobs { owner: VolumeOwner },
+    #[error("the job {job} is using the volumes of {owner}; wait for its run to finish")]
+    JobRuns { owner: VolumeOwner, job: ServiceName },
     #[error("{service} has no local volume {key:?}; see `icefield volume list`")]
     NoSuchKey { service: ServiceName, key: Name },
     #[error("{owner} runs on {node}; drain {node} first, or {}", stop_first(.owner))]
@@ -64,6 +70,7 @@ pub enum VolumeRejection {
 fn stop_first(owner: &VolumeOwner) -> String {
     match owner.index {
         Some(_) => format!("stop it with `icefield service scale {} 0`", owner.service),
+        None if owner.shared => "stop its users with `icefield service scale SERVICE 0`".into(),
         None => "wait for its run to finish".into(),
     }
 }

@@ -1,12 +1,13 @@
 //! Attaches, orphans and creates volumes as the spec and the placement change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Epoch, Preparation, VolumeId};
 use icefield_spec::{Name, ServiceName, Spec, Unit};
 
+use super::groups::shared_by;
 use super::{Usage, VolumeRecord, VolumeTable};
 use crate::State;
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
@@ -28,7 +29,7 @@ impl VolumeTable {
                 service.namespace() == from.service.namespace()
                     && declared.named_volume.as_ref().is_some_and(|named| named.name == *name)
             })?;
-            let to = VolumeOwner { service: service.clone(), index: from.index };
+            let to = VolumeOwner { service: service.clone(), ..from.clone() };
             (to != *from).then(|| Takeover { from: from.clone(), to, named: record.clone() })
         };
         self.iter().filter(|(_, record)| record.is_current()).filter_map(takeover).collect()
@@ -60,13 +61,21 @@ impl State {
             .extend(spec.services.iter().filter(|(_, service)| service.unit.is_pinned()).map(|(name, _)| name.clone()));
         self.attach_volumes(version, &services, events);
 
+        for (user, unit) in spec.units() {
+            for volume in shared_by(user, unit) {
+                if before.and_then(|before| unit_in(before, user)) != Some(unit) {
+                    self.volumes
+                        .edit(&volume, |records| records.iter_mut().for_each(|record| record.detachable = false));
+                }
+            }
+        }
         let owners: Vec<VolumeOwner> = self.volumes.0.keys().cloned().collect();
         for owner in owners {
             let Some(unit) = declared_unit(&spec, &owner) else { continue };
             if before.and_then(|before| declared_unit(before, &owner)) == Some(unit) {
                 continue;
             }
-            for key in unit.local_volumes() {
+            for key in unit.own_volumes() {
                 // The permission to drop a key was for this release.
                 self.volumes.edit(&owner, |records| {
                     records.iter_mut().filter(|record| record.key == *key).for_each(|record| record.detachable = false);
@@ -82,11 +91,11 @@ impl State {
         services: &BTreeSet<ServiceName>,
         events: &mut EventBatch,
     ) {
+        self.attach_shared_volumes(events);
         for service in services {
             let owners: Vec<VolumeOwner> = self.volumes.owners_in(service).cloned().collect();
             for owner in &owners {
-                self.orphan_unneeded(owner, events);
-                self.attach_orphans(owner, events);
+                self.attach_needed(owner, self.needed_keys(owner), events);
             }
             self.create_volumes(version, service, events);
             self.name_volumes(service);
@@ -112,11 +121,14 @@ impl State {
             }
         }
         let placed = self.placed_replicas(owner).into_iter().filter_map(|replica| self.placed_unit(&replica));
-        Ok(units.into_iter().chain(placed).flat_map(Unit::local_volumes).cloned().collect())
+        Ok(units.into_iter().chain(placed).flat_map(Unit::own_volumes).cloned().collect())
     }
 
-    /// Returns the placed replicas that use the volumes of `owner`: the replica itself, or the attempts of the job.
+    /// Returns the placed replicas that use the volumes of `owner`: the replica itself, the attempts of the job, or all that share it.
     pub(crate) fn placed_replicas(&self, owner: &VolumeOwner) -> Vec<ReplicaId> {
+        if owner.shared {
+            return self.placed_users(owner);
+        }
         let Some(replica) = owner.replica() else {
             let attempts = self.placed.placement().service(owner.service.as_str());
             return attempts.map(|(index, _)| ReplicaId::new(owner.service.clone(), index)).collect();
@@ -129,8 +141,13 @@ impl State {
         Some(&self.unit(&replica.service, self.placed.get(replica)?.revision)?.unit)
     }
 
-    fn orphan_unneeded(&mut self, owner: &VolumeOwner, events: &mut EventBatch) {
-        let needed = self.needed_keys(owner);
+    /// Attaches the volumes of `owner` with the `needed` keys, and orphans its others.
+    pub(super) fn attach_needed(
+        &mut self,
+        owner: &VolumeOwner,
+        needed: Result<BTreeSet<Name>, OrphanReason>,
+        events: &mut EventBatch,
+    ) {
         self.volumes.edit(owner, |records| {
             for record in records {
                 let reason = match &needed {
@@ -144,11 +161,13 @@ impl State {
                 events.add(EventDetails::Volume(event));
             }
         });
+        if let Ok(needed) = needed {
+            self.attach_orphans(owner, needed, events);
+        }
     }
 
     /// Reattaches a declared owner's orphaned volumes, even if their node is gone: waiting is safer than starting empty.
-    fn attach_orphans(&mut self, owner: &VolumeOwner, events: &mut EventBatch) {
-        let Ok(needed) = self.needed_keys(owner) else { return };
+    fn attach_orphans(&mut self, owner: &VolumeOwner, needed: BTreeSet<Name>, events: &mut EventBatch) {
         self.volumes.edit(owner, |records| {
             for key in needed {
                 if records.iter().any(|record| record.is_attached() && record.key == key) {
@@ -177,20 +196,22 @@ impl State {
         if !of_service.chain(of_job).any(|planned| planned.unit.is_pinned()) {
             return;
         }
-        let mut missing = Vec::new();
+        // By owner and key, because several replicas may lack the same shared volume.
+        let mut missing = BTreeMap::new();
         for (index, assignment) in self.placed.placement().service(service.as_str()) {
             let replica = ReplicaId::new(service.clone(), index);
-            let owner = self.volume_owner(&replica);
-            if !self.declares_replica(&replica) || self.volumes.pin(&owner).is_some_and(|pin| *pin != assignment.node) {
+            let Some(unit) = self.placed_unit(&replica) else { continue };
+            if !self.declares_replica(&replica) || self.pinned_to(&replica).is_some_and(|pin| *pin != assignment.node) {
                 continue;
             }
-            for key in self.placed_unit(&replica).into_iter().flat_map(Unit::local_volumes) {
-                if self.volumes.attached(&owner).all(|record| record.key != *key) {
-                    missing.push((owner.clone(), key.clone(), assignment.node.clone()));
+            for key in unit.local_volumes() {
+                let (owner, key) = self.volume_owner(&replica).resolve(unit, key);
+                if self.volumes.attached(&owner).all(|record| record.key != key) {
+                    missing.entry((owner, key)).or_insert_with(|| assignment.node.clone());
                 }
             }
         }
-        for (owner, key, node) in missing {
+        for ((owner, key), node) in missing {
             // Versions repeat after a restore, but not at the same time of day.
             let id = VolumeId::derive(&(version, events.at(), &owner, &key));
             let record = VolumeRecord::new(id, node, Epoch::FIRST, key, Usage::Attached { contested: false });
@@ -217,8 +238,16 @@ impl State {
 
 /// Returns the unit that `spec` declares for the service or job of `owner`.
 pub(super) fn declared_unit<'a>(spec: &'a Spec, owner: &VolumeOwner) -> Option<&'a Unit> {
+    if owner.shared {
+        return None;
+    }
     match owner.index {
         Some(_) => spec.services.get(&owner.service).map(|service| &service.unit),
         None => spec.jobs.get(&owner.service).map(|job| &job.unit),
     }
+}
+
+/// Returns the unit of the service or job `name` in `spec`.
+pub(super) fn unit_in<'a>(spec: &'a Spec, name: &ServiceName) -> Option<&'a Unit> {
+    spec.services.get(name).map(|service| &service.unit).or_else(|| spec.jobs.get(name).map(|job| &job.unit))
 }

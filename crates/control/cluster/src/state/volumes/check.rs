@@ -1,10 +1,14 @@
 //! Rejects specs under which a replica would start without the data that it has had.
 
-use icefield_api::VolumeOwner;
-use icefield_spec::{Name, ServiceName, Spec};
+use std::collections::BTreeSet;
+
+use icefield_api::{OrphanReason, VolumeOwner};
+use icefield_spec::{BindUpload, Name, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
-use super::attach::{Takeover, declared_unit};
+use super::VolumeTable;
+use super::attach::{Takeover, declared_unit, unit_in};
+use super::groups::{VolumeGroup, shared_by};
 use crate::State;
 
 /// The maximum number of orphaned volumes per namespace. Records are never pruned, and each service rename adds some.
@@ -27,6 +31,36 @@ pub enum VolumeSpecError {
         key: Name,
         /// The node with the data.
         node: Name,
+    },
+    /// A service or job no longer declares a shared volume with data.
+    #[error(
+        "{user} has data in {volume} on {node}, and would start without it; keep that volume, or detach it first: \
+         `icefield volume detach {user} {key}`"
+    )]
+    SharedDropped {
+        /// The service or job.
+        user: ServiceName,
+        /// The volume's key in its `volumes`.
+        key: Name,
+        /// The shared volume.
+        volume: VolumeOwner,
+        /// The node with the data.
+        node: Name,
+    },
+    /// Services or jobs would share volumes, but have data on different nodes.
+    #[error(
+        "services that share volumes must run on one node, but {first} has data on {node}, and {second} on {other}; first run \
+         `icefield volume move {second} {node}`"
+    )]
+    Apart {
+        /// The owner of some of the volumes.
+        first: VolumeOwner,
+        /// The node of `first`.
+        node: Name,
+        /// The owner of others.
+        second: VolumeOwner,
+        /// The node of `second`.
+        other: Name,
     },
     /// A service claims a named volume of another one that stays declared.
     #[error(
@@ -92,7 +126,7 @@ impl State {
         }
         for (owner, record) in volumes.iter().filter(|(_, record)| record.is_current() && !record.is_new()) {
             let Some(unit) = declared_unit(spec, owner) else { continue };
-            if record.detachable || unit.local_volumes().any(|key| *key == record.key) {
+            if record.detachable || unit.own_volumes().any(|key| *key == record.key) {
                 continue;
             }
             let is_unchanged = declared_unit(before, owner) == Some(unit);
@@ -104,7 +138,36 @@ impl State {
                 return Err(VolumeSpecError::Dropped { owner: owner.clone(), key, node: record.node.clone() });
             }
         }
+        self.check_dropped_shared(before, spec)?;
+        check_groups(&volumes, before, spec)?;
         self.check_orphans(before, spec)
+    }
+
+    /// Rejects a release in which a key no longer means its shared volume, or the last user drops one. Both are probably typos.
+    fn check_dropped_shared(&self, before: &Spec, spec: &Spec) -> Result<(), VolumeSpecError> {
+        let used: BTreeSet<VolumeOwner> = spec.units().flat_map(|(user, unit)| shared_by(user, unit)).collect();
+        for (user, old) in before.units() {
+            let Some(new) = unit_in(spec, user) else { continue };
+            for (key, name) in old.volumes.iter().filter_map(|(key, volume)| Some((key, volume.shared.as_ref()?))) {
+                let volume = VolumeOwner::shared(user, name);
+                let is_kept = match new.volumes.get(key) {
+                    Some(declared) => declared.shared.as_ref() == Some(name),
+                    // Most binds are configuration, which comes and goes. The volume returns with its path.
+                    None => used.contains(&volume) || key.as_str().starts_with(BindUpload::VOLUME_PREFIX),
+                };
+                // The file may follow a rollout that has rolled back already.
+                if is_kept || self.services.get(user).is_some_and(|service| service.target == new.revision()) {
+                    continue;
+                }
+                if let Some(record) =
+                    self.volumes.attached(&volume).find(|record| !record.is_new() && !record.detachable)
+                {
+                    let node = record.node.clone();
+                    return Err(VolumeSpecError::SharedDropped { user: user.clone(), key: key.clone(), volume, node });
+                }
+            }
+        }
+        Ok(())
     }
 
     fn check_takeover(&self, before: &Spec, spec: &Spec, takeover: &Takeover) -> Result<(), VolumeSpecError> {
@@ -129,7 +192,8 @@ impl State {
         let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
         let jobs = spec.jobs.iter().map(|(name, job)| (name, &job.unit));
         for (name, unit) in services.chain(jobs) {
-            if !unit.is_pinned() || before.services.contains_key(name) || before.jobs.contains_key(name) {
+            let adds_shared = |old: &Unit| !old.shared_volumes().eq(unit.shared_volumes());
+            if !unit.is_pinned() || !unit_in(before, name).is_none_or(adds_shared) {
                 continue;
             }
             // A node can report unrecorded volumes in any namespace.
@@ -142,4 +206,25 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Rejects a change to a group whose data is on several nodes.
+fn check_groups(volumes: &VolumeTable, before: &Spec, spec: &Spec) -> Result<(), VolumeSpecError> {
+    for group in VolumeGroup::all(spec.units()) {
+        // A group that an operator has split must not block the releases of others.
+        if group.users.iter().all(|user| unit_in(before, user) == unit_in(spec, user)) {
+            continue;
+        }
+        let mut homes = volumes.owners_in_group(&group).filter_map(|owner| {
+            let mut current = volumes.of(owner).iter().filter(|record| record.is_current());
+            let record = current.find(|record| record.orphan_reason() != Some(OrphanReason::ScaledDown))?;
+            Some((owner.clone(), record.node.clone()))
+        });
+        if let Some((first, node)) = homes.next()
+            && let Some((second, other)) = homes.find(|(_, other)| *other != node)
+        {
+            return Err(VolumeSpecError::Apart { first, node, second, other });
+        }
+    }
+    Ok(())
 }

@@ -7,13 +7,16 @@
 //! - A record is never dropped while its data exists, and only a [`VolumeStep`] of an operator takes it from its owner.
 //!
 //! `attach` follows the spec and the placement, `check` rejects specs that would lose a volume, `steps` and `moves` execute
-//! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state.
+//! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state. `shared` and
+//! `groups` extend all this to volumes with several users.
 
 mod attach;
 mod check;
+mod groups;
 mod moves;
 mod problems;
 mod recovery;
+mod shared;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId};
-use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Timestamp, Unit};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::check::VolumeSpecError;
+pub(crate) use self::groups::VolumeGroup;
 pub use self::moves::{MoveAbort, VolumeMove, VolumeMoves};
 pub use self::problems::VolumeProblem;
 pub use self::recovery::Recovery;
@@ -192,8 +196,11 @@ impl VolumeTable {
 
     /// Returns the owners with this name: the job, or the replicas of the service.
     fn owners_in<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a VolumeOwner> {
-        let first = VolumeOwner { service: service.clone(), index: None };
-        self.0.range(first..).map(|(owner, _)| owner).take_while(move |owner| owner.service == *service)
+        let first = VolumeOwner { shared: false, service: service.clone(), index: None };
+        self.0
+            .range(first..)
+            .map(|(owner, _)| owner)
+            .take_while(move |owner| !owner.shared && owner.service == *service)
     }
 
     /// Changes the records of an owner.
@@ -210,19 +217,31 @@ impl VolumeTable {
 }
 
 impl State {
-    /// Returns the owner of the volumes that `replica` uses.
+    /// Returns the owner of the unshared volumes that `replica` uses.
     pub fn volume_owner(&self, replica: &ReplicaId) -> VolumeOwner {
         // The last replicas of a service or job are placed for a moment after it is gone from the spec.
         let is_job = self.is_job(&replica.service) || !self.services.contains_key(&replica.service);
         VolumeOwner::of(replica, is_job)
     }
 
-    /// Returns the node that `replica` is pinned to, by its own volumes or by those of its job.
+    /// Returns the node that `replica` is pinned to, by its own volumes, those of its job, or shared ones.
     pub fn pinned_to(&self, replica: &ReplicaId) -> Option<&Name> {
         if self.volumes.is_empty() {
             return None;
         }
-        self.volumes.pin(&self.volume_owner(replica))
+        self.pin_with(replica, self.placed_or_declared_unit(replica))
+    }
+
+    /// Returns the node that `replica` is pinned to when it runs `revision`.
+    pub(crate) fn pin_of_revision(&self, replica: &ReplicaId, revision: Revision) -> Option<&Name> {
+        if self.volumes.is_empty() {
+            return None;
+        }
+        self.pin_with(replica, self.unit(&replica.service, revision).map(|planned| &*planned.unit))
+    }
+
+    fn pin_with(&self, replica: &ReplicaId, unit: Option<&Unit>) -> Option<&Name> {
+        self.volumes.pin(&self.volume_owner(replica)).or_else(|| self.volumes.shared_pin(&replica.service, unit?))
     }
 
     /// Returns true if a job of this name is declared.
@@ -238,13 +257,14 @@ impl State {
             let Some(planned) = config.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;
             };
-            let owner = self.volume_owner(id);
-            let usable = self.volumes.attached(&owner).filter(|record| {
-                record.node == config.node
-                    && planned.unit.local_volumes().any(|key| *key == record.key)
-                    && !self.volumes.is_contested(&owner, record)
+            let user = self.volume_owner(id);
+            let usable = planned.unit.local_volumes().filter_map(|key| {
+                let (owner, recorded_key) = user.resolve(&planned.unit, key);
+                let record = self.volumes.attached(&owner).find(|record| record.key == recorded_key)?;
+                let is_usable = record.node == config.node && !self.volumes.is_contested(&owner, record);
+                is_usable.then(|| (key.clone(), record.planned()))
             });
-            replica.volumes = usable.map(|record| (record.key.clone(), record.planned())).collect();
+            replica.volumes = usable.collect();
         }
     }
 

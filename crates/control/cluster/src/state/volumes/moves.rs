@@ -3,27 +3,33 @@
 //! The first node stops the replica and marks its copies as sent. The other one copies them with the next epoch. The replica stays
 //! pinned to the first node until all copies are complete. If the move is aborted, the originals get the epoch after that. So the
 //! disks alone tell which copy is the newest, even if the servers forget the move.
+//!
+//! Services that share volumes move together, with all their volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CopyFailure, OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Epoch, NodeConfig, Preparation, VolumeFetch, VolumeId, VolumeSend};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
-/// The moves of volumes in progress, by replica.
+/// The moves of volumes in progress, by replica. That of a shared volume is listed under one of its users.
 pub type VolumeMoves = BTreeMap<ReplicaId, VolumeMove>;
 
-/// A move of all attached volumes of a replica.
+/// A move of all attached volumes of a replica, or of a group that shares volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMove {
     /// The version of the state that began the move. It tells the move apart from later ones.
     pub number: StateVersion,
+    /// The replica or shared volume that the operator has named.
+    pub owner: VolumeOwner,
+    /// The owners of all volumes that move, including `owner`.
+    pub owners: BTreeSet<VolumeOwner>,
     /// The source node.
     pub from: Name,
     /// The destination node.
@@ -65,14 +71,49 @@ impl State {
         to: Name,
     ) -> Result<Effect, Rejection> {
         let (replica, from) = self.check_move(owner, &to)?;
-        if self.moves.contains_key(&replica) {
+        if self.move_of(owner).is_some() {
             return Ok(Effect::Nothing);
         }
-        let epochs = self.volumes.attached(owner).map(|record| (record.id, record.epoch.next())).collect();
-        self.moves
-            .insert(replica, VolumeMove { number: version, from: from.clone(), to: to.clone(), epochs, since: at });
+        let owners = self.moving_with(owner);
+        let records = owners.iter().flat_map(|owner| self.volumes.attached(owner));
+        let epochs = records.map(|record| (record.id, record.epoch.next())).collect();
+        self.moves.insert(
+            replica,
+            VolumeMove {
+                number: version,
+                owner: owner.clone(),
+                owners,
+                from: from.clone(),
+                to: to.clone(),
+                epochs,
+                since: at,
+            },
+        );
         self.log(at, EventDetails::Volume(VolumeEvent::MoveBegun { owner: owner.clone(), from, to }));
         Ok(Effect::Basis)
+    }
+
+    /// Returns `owner`, and the owners on its node that must move with it.
+    pub(crate) fn moving_with(&self, owner: &VolumeOwner) -> BTreeSet<VolumeOwner> {
+        let group = self.volume_group(owner).unwrap_or_default();
+        let others =
+            self.volumes.owners_in_group(&group).filter(|other| self.volumes.pin(other) == self.volumes.pin(owner));
+        others.chain([owner]).cloned().collect()
+    }
+
+    /// Returns the replica under which a move of `owner` is listed.
+    fn moving_replica(&self, owner: &VolumeOwner) -> Result<ReplicaId, VolumeRejection> {
+        if owner.shared {
+            let group = self.volume_group(owner).ok_or_else(|| self.no_volumes(owner))?;
+            let service = group.users.into_iter().find(|user| !self.is_job(user));
+            let service = service.ok_or_else(|| VolumeRejection::OnlyJobs { owner: owner.clone() })?;
+            return Ok(ReplicaId::new(service, ReplicaIndex::new(0)));
+        }
+        let replica = owner.replica().ok_or_else(|| VolumeRejection::OfJob { owner: owner.clone() })?;
+        if self.spec.as_ref().and_then(|spec| spec.services.get(&owner.service)).is_some_and(|service| service.daemon) {
+            return Err(VolumeRejection::Daemon { owner: owner.clone() });
+        }
+        Ok(replica)
     }
 
     /// Checks that the volumes of `owner` can move to the node `to`, apart from the rules of placement. Returns the
@@ -81,16 +122,15 @@ impl State {
     /// # Errors
     /// They cannot, or move elsewhere already.
     pub(crate) fn check_move(&self, owner: &VolumeOwner, to: &Name) -> Result<(ReplicaId, Name), VolumeRejection> {
-        let replica = owner.replica().ok_or_else(|| VolumeRejection::OfJob { owner: owner.clone() })?;
-        if self.spec.as_ref().and_then(|spec| spec.services.get(&owner.service)).is_some_and(|service| service.daemon) {
-            return Err(VolumeRejection::Daemon { owner: owner.clone() });
-        }
+        let replica = self.moving_replica(owner)?;
         if self.recovery.is_some() {
             return Err(VolumeRejection::Recovering);
         }
-        let from = self.volumes.pin(owner).ok_or_else(|| VolumeRejection::NoVolumes { owner: owner.clone() })?;
-        if self.moves.get(&replica).is_none_or(|running| running.to != *to) {
-            self.check_not_moving(owner)?;
+        let from = self.volumes.pin(owner).ok_or_else(|| self.no_volumes(owner))?;
+        if let Some(running) = self.move_of(owner).or_else(|| self.moves.get(&replica))
+            && (running.to != *to || !running.owners.contains(owner))
+        {
+            return Err(VolumeRejection::Moving { owner: running.owner.clone(), to: running.to.clone() });
         }
         if from == to {
             return Err(VolumeRejection::AlreadyThere { owner: owner.clone(), node: to.clone() });
@@ -104,6 +144,18 @@ impl State {
                 return Err(VolumeRejection::NodeLost { node: node.clone() });
             }
         }
+        for owner in self.moving_with(owner) {
+            self.check_copies(&owner, from, to)?;
+        }
+        Ok((replica, from.clone()))
+    }
+
+    fn check_copies(&self, owner: &VolumeOwner, from: &Name, to: &Name) -> Result<(), VolumeRejection> {
+        if self.move_of(owner).is_none()
+            && let Some(attempt) = self.placed_replicas(owner).into_iter().find(|user| self.is_job(&user.service))
+        {
+            return Err(VolumeRejection::JobRuns { owner: owner.clone(), job: attempt.service });
+        }
         for record in self.volumes.attached(owner) {
             if let Some(fault) = record.fault.clone() {
                 return Err(VolumeRejection::Faulty { owner: owner.clone(), node: from.clone(), fault });
@@ -115,7 +167,7 @@ impl State {
                 return Err(VolumeRejection::CopyThere { owner: owner.clone(), node: to.clone() });
             }
         }
-        Ok((replica, from.clone()))
+        Ok(())
     }
 
     pub(super) fn check_not_moving(&self, owner: &VolumeOwner) -> Result<(), VolumeRejection> {
@@ -127,20 +179,24 @@ impl State {
 
     /// Returns the move of an owner's volumes, if one is in progress.
     pub fn move_of(&self, owner: &VolumeOwner) -> Option<&VolumeMove> {
-        self.moves.get(&owner.replica()?)
+        self.moves.values().find(|running| running.owners.contains(owner))
     }
 
-    /// Returns the state as if the volumes of `replica` were on the node `to`, for the decision whether it can run there.
-    pub(crate) fn with_volumes_on(&self, replica: &ReplicaId, to: &Name) -> Self {
+    /// Returns the state as if `owner` had moved to the node `to`, for the decision whether the replicas can run there.
+    pub(crate) fn with_volumes_on(&self, owner: &VolumeOwner, to: &Name) -> Self {
         let mut next = self.clone();
-        next.placed.remove(next.version, replica);
-        next.volumes.edit(&VolumeOwner::of(replica, false), |records| {
-            records.iter_mut().filter(|record| record.is_attached()).for_each(|record| record.node = to.clone());
-        });
+        for owner in self.moving_with(owner) {
+            for replica in next.placed_replicas(&owner) {
+                next.placed.remove(next.version, &replica);
+            }
+            next.volumes.edit(&owner, |records| {
+                records.iter_mut().filter(|record| record.is_attached()).for_each(|record| record.node = to.clone());
+            });
+        }
         next
     }
 
-    /// Pins `replica` to the node that has the new copies of its volumes. The originals are orphaned.
+    /// Pins the replicas to the node that has the new copies of their volumes. The originals are orphaned.
     pub(super) fn complete_move(
         &mut self,
         version: StateVersion,
@@ -148,9 +204,11 @@ impl State {
         replica: &ReplicaId,
         number: StateVersion,
     ) -> Effect {
-        let Some(VolumeMove { from, to, epochs, .. }) = self.take_move(replica, number) else { return Effect::Nothing };
-        let owner = VolumeOwner::of(replica, false);
-        self.volumes.edit(&owner, |records| {
+        let Some(VolumeMove { owner, owners, from, to, epochs, .. }) = self.take_move(replica, number) else {
+            return Effect::Nothing;
+        };
+        let users: BTreeSet<ReplicaId> = owners.iter().flat_map(|owner| self.placed_replicas(owner)).collect();
+        let switch_copies = |records: &mut Vec<VolumeRecord>| {
             // An earlier copy there may have been reported since the move began. It is gone, or this one could not have been made.
             records.retain(|record| record.node != to || !epochs.contains_key(&record.id));
             let mut copies = Vec::new();
@@ -162,12 +220,17 @@ impl State {
                 record.orphan(at, OrphanReason::Outdated);
             }
             records.extend(copies);
-        });
-        if self.placed.get(replica).is_some() {
-            self.record_former_holder(replica, &from);
-            self.placed.remove(version, replica);
+        };
+        for owner in &owners {
+            self.volumes.edit(owner, switch_copies);
         }
-        self.forget_units(&BTreeSet::from([replica.service.clone()]));
+        for user in &users {
+            self.record_former_holder(user, &from);
+            self.placed.remove(version, user);
+            // An attempt that was placed during the move has waited for it.
+            self.lose_attempt(at, user, "its volumes have moved");
+        }
+        self.forget_units(&users.iter().chain([replica]).map(|user| user.service.clone()).collect());
         self.log(at, EventDetails::Volume(VolumeEvent::Moved { owner, from, to }));
         Effect::Basis
     }
@@ -181,27 +244,27 @@ impl State {
         reason: MoveAbort,
     ) -> Effect {
         let Some(aborted) = self.take_move(replica, number) else { return Effect::Nothing };
-        let event = self.resume_originals(replica, aborted, reason);
+        let event = self.resume_originals(aborted, reason);
         self.log(at, event);
         Effect::Basis
     }
 
     /// Aborts the moves of replicas that no longer have exactly the volumes that move.
     pub(super) fn abort_outdated_moves(&mut self, events: &mut EventBatch) {
-        let volumes = &self.volumes;
-        let outdated = self.moves.extract_if(.., |replica, running| {
+        for (replica, running) in self.moves.clone() {
+            let owners = self.moving_with(&running.owner);
             let attached: BTreeSet<VolumeId> =
-                volumes.attached(&VolumeOwner::of(replica, false)).map(|record| record.id).collect();
-            !attached.iter().eq(running.epochs.keys())
-        });
-        for (replica, aborted) in outdated.collect::<Vec<_>>() {
-            events.add(self.resume_originals(&replica, aborted, MoveAbort::OwnerChanged));
+                owners.iter().flat_map(|owner| self.volumes.attached(owner)).map(|record| record.id).collect();
+            if owners != running.owners || !attached.iter().eq(running.epochs.keys()) {
+                self.moves.remove(&replica);
+                events.add(self.resume_originals(running, MoveAbort::OwnerChanged));
+            }
         }
     }
 
     /// Makes the originals of an aborted move newer than any copy that it has left. Returns the event.
-    fn resume_originals(&mut self, replica: &ReplicaId, aborted: VolumeMove, reason: MoveAbort) -> EventDetails {
-        let VolumeMove { from, to, epochs, .. } = aborted;
+    fn resume_originals(&mut self, aborted: VolumeMove, reason: MoveAbort) -> EventDetails {
+        let VolumeMove { owner, from, to, epochs, .. } = aborted;
         let is_original = |record: &VolumeRecord| record.node == from && epochs.contains_key(&record.id);
         // Another service may have taken them over.
         let owners = self.volumes.iter().filter(|(_, record)| is_original(record)).map(|(owner, _)| owner.clone());
@@ -213,7 +276,7 @@ impl State {
                 }
             });
         }
-        EventDetails::Volume(VolumeEvent::MoveAborted { owner: VolumeOwner::of(replica, false), from, to, reason })
+        EventDetails::Volume(VolumeEvent::MoveAborted { owner, from, to, reason })
     }
 
     fn take_move(&mut self, replica: &ReplicaId, number: StateVersion) -> Option<VolumeMove> {
@@ -228,17 +291,19 @@ impl State {
 
     /// Adds the volumes that a node sends or fetches to its config.
     pub(super) fn fill_volume_moves(&self, config: &mut NodeConfig) {
-        for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
-            for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {
+        for VolumeMove { owners, from, to, epochs, .. } in self.moves.values() {
+            let records =
+                owners.iter().flat_map(|owner| self.volumes.attached(owner).map(move |record| (owner, record)));
+            for (owner, record) in records {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };
-                let replica = replica.clone();
+                let owner = owner.clone();
                 let key = record.key.clone();
                 if *from == config.node {
-                    let send = VolumeSend { replica, key, original: record.planned(), to: to.clone(), epoch };
+                    let send = VolumeSend { owner, key, original: record.planned(), to: to.clone(), epoch };
                     config.sends.insert(record.id, send);
                 } else if *to == config.node {
-                    let url = self.nodes.get(from).map(|node| node.api.clone()).unwrap_or_default();
-                    config.fetches.insert(record.id, VolumeFetch { from: from.clone(), url, epoch, replica, key });
+                    let url = self.agent_url(from).map(|url| url.to_string()).unwrap_or_default();
+                    config.fetches.insert(record.id, VolumeFetch { from: from.clone(), url, epoch, owner, key });
                 }
             }
         }

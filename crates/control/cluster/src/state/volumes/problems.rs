@@ -40,7 +40,8 @@ impl State {
         if let Some(rival) = self.volumes.conflicting_copy(owner, record) {
             return Some(Cause::Rival(rival));
         }
-        let is_daemon = self.spec.as_ref()?.services.get(&owner.service).is_some_and(|service| service.daemon);
+        let is_daemon =
+            !owner.shared && self.spec.as_ref()?.services.get(&owner.service).is_some_and(|service| service.daemon);
         let departure = if self.nodes.get(&record.node).is_some_and(|node| node.removed) {
             Cause::NodeRemoved
         } else if !self.declares(record.node.as_str()) {

@@ -8,7 +8,7 @@ use icefield_plan::{Epoch, Preparation, VolumeId};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::attach::declared_unit;
+use super::attach::{declared_unit, unit_in};
 use super::{MoveAbort, Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
@@ -105,7 +105,7 @@ impl State {
         let nodes: BTreeSet<Name> =
             self.volumes.of(owner).iter().filter(|record| is_claim(record)).map(|record| record.node.clone()).collect();
         if nodes.is_empty() {
-            return Err(VolumeRejection::NoVolumes { owner: owner.clone() }.into());
+            return Err(self.no_volumes(owner).into());
         }
         if let Some(node) = self.in_service_on(owner) {
             return Err(VolumeRejection::InService { owner: owner.clone(), node: node.clone() }.into());
@@ -118,6 +118,17 @@ impl State {
         });
         self.log(at, EventDetails::Volume(VolumeEvent::Released { owner: owner.clone(), nodes }));
         self.place_again(version, at, owner, None, "its volumes were released")
+    }
+
+    /// Returns the rejection for an owner without volumes, which points to its shared ones.
+    pub(super) fn no_volumes(&self, owner: &VolumeOwner) -> VolumeRejection {
+        let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, owner));
+        match unit.and_then(|unit| unit.shared_volumes().next()) {
+            Some(name) => {
+                VolumeRejection::OnlyShared { owner: owner.clone(), shared: VolumeOwner::shared(&owner.service, name) }
+            }
+            None => VolumeRejection::NoVolumes { owner: owner.clone() },
+        }
     }
 
     /// Returns the node on which `owner` is placed with its data, if nothing keeps it from running there.
@@ -202,7 +213,7 @@ impl State {
                 return Err(VolumeRejection::Outdated { owner: owner(), node: node(), newer: newer.clone() });
             }
             let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, &choice.owner));
-            let is_dropped = unit.is_some_and(|unit| unit.local_volumes().all(|declared| declared != key));
+            let is_dropped = unit.is_some_and(|unit| unit.own_volumes().all(|declared| declared != key));
             if record.is_unrecorded() && is_dropped && !record.detachable {
                 return Err(VolumeRejection::Undeclared { owner: owner(), key: key.clone() });
             }
@@ -245,9 +256,15 @@ impl State {
         at: Timestamp,
         VolumeDetach { service, key }: VolumeDetach,
     ) -> Result<Effect, Rejection> {
-        let is_it = |record: &VolumeRecord| (record.is_current() || record.is_unrecorded()) && record.key == key;
-        let owners = self.volumes.owners_in(&service).filter(|owner| self.volumes.of(owner).iter().any(is_it));
-        let owners: Vec<VolumeOwner> = owners.cloned().collect();
+        let shared = self.spec.as_ref().and_then(|spec| unit_in(spec, &service)?.volumes.get(&key)?.shared.clone());
+        let mut owners: Vec<VolumeOwner> = match &shared {
+            Some(name) => vec![VolumeOwner::shared(&service, name)],
+            None => self.volumes.owners_in(&service).cloned().collect(),
+        };
+        let recorded_key = shared.as_ref().unwrap_or(&key);
+        let is_it =
+            |record: &VolumeRecord| (record.is_current() || record.is_unrecorded()) && record.key == *recorded_key;
+        owners.retain(|owner| self.volumes.of(owner).iter().any(is_it));
         if owners.is_empty() {
             return Err(VolumeRejection::NoSuchKey { service, key }.into());
         }

@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::poll_fn;
 use icefield_api::{ScrapeTargets, TargetGroup};
 use icefield_cluster::State as Agreed;
+use icefield_cluster::view::port_address;
 use icefield_openmetrics::exposition::{OPENMETRICS, pod_name};
 use icefield_openmetrics::namespace_of;
 use icefield_pki::Identity;
@@ -148,7 +149,8 @@ fn services(state: &Agreed) -> Vec<TargetGroup> {
     let declared = spec.services.iter().filter_map(|(name, service)| Some((name, service.metrics.as_ref()?)));
     let groups = declared.flat_map(|(service, metrics)| {
         state.placed.placement().service(service.as_str()).filter_map(move |(index, placed)| {
-            let address = address(&state.nodes.get(&placed.node)?.address, *placed.ports.get(&metrics.port)?);
+            let (host, port) = port_address(state, &ReplicaId::new(service.clone(), index), &metrics.port)?;
+            let address = address(&host, port);
             let labels = [
                 ("job", service.as_str()),
                 ("instance", &format!("{service}/{index}")),

@@ -16,6 +16,7 @@ pub(crate) mod live;
 pub(crate) mod login;
 pub(crate) mod mesh;
 pub(crate) mod metrics;
+pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod packages;
 pub(crate) mod reachability;

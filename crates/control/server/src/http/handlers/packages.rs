@@ -11,7 +11,7 @@ use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
 use icefield_cache::{MAX_PACKAGE_SIZE, PathHash, ReceiveError, StoreDir, StorePath};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{package_uses, packages_of};
-use icefield_spec::{Name, Problem, Problems, Quota, Revision, Run, Spec};
+use icefield_spec::{Container, Name, Problem, Problems, Quota, Revision, Spec};
 use serde::Deserialize;
 use tokio_util::io::ReaderStream;
 
@@ -170,7 +170,7 @@ pub(crate) fn missing_upload_errors(spec: &Spec) -> Problems {
     let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));
     let mut problems = Problems::default();
     for (field, name, run) in services.chain(jobs) {
-        let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
+        let lacks_image = run.containers().any(Container::lacks_image);
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
             let problem = Problem::new(
                 format!("{field}.{name}.run"),

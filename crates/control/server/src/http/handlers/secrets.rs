@@ -156,7 +156,7 @@ fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     for name in at_once.iter().chain(&later) {
         let service = spec.services.get(name).map(|service| &service.unit);
         let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };
-        if let Some((variable, _)) = unit.secret_env.iter().find(|(_, secret)| **secret == id.name) {
+        if let Some((variable, _)) = unit.secret_variables().find(|(_, secret)| **secret == id.name) {
             let message = format!(
                 "{name} uses {id} as the environment variable {variable}, which must be text without NUL bytes; mount the secret \
                  as a file, or encode it, for example in base64"

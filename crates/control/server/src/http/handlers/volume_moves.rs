@@ -48,10 +48,15 @@ pub(crate) async fn cancel(
 ) -> Result<Json<Volumes>, ApiError> {
     let VolumeRelease { owner } = body.parse().await?;
     let state = app.state().await?;
-    let Some((replica, running)) = owner.replica().zip(state.move_of(&owner)) else {
+    let Some((replica, running)) = state.moves.iter().find(|(_, running)| running.owners.contains(&owner)) else {
         return Err(ApiError::not_found(format!("no volume move is in progress for {owner}")));
     };
-    change(&app, &write, VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled }).await
+    change(
+        &app,
+        &write,
+        VolumeStep::AbortMove { replica: replica.clone(), number: running.number, reason: MoveAbort::Cancelled },
+    )
+    .await
 }
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
@@ -65,7 +70,7 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     let to = node.clone();
     let inspect =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, ids } =
+    let MovableVolumes { runs, sharing, from, ids } =
         app.inspect(Arc::clone(&state), inspect).await?.map_err(ApiError::from)?;
     let measure = async |node: &Name| {
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
@@ -82,6 +87,5 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
         let message = format!("the volumes of {owner} need {}, but {node} has only {} free", here.size, there.free);
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
-    let runs = state.placed.get(&replica).is_some();
-    Ok(VolumeMovePreview { schema: SCHEMA, from, size: here.size, free: there.free, runs })
+    Ok(VolumeMovePreview { schema: SCHEMA, from, size: here.size, free: there.free, runs, sharing })
 }

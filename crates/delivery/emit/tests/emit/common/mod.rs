@@ -77,8 +77,8 @@ pub(crate) const SHOP: &str = r#"{
 /// The services that need NixOS.
 const NIXOS: &str = r#"{
     "grafana": {"replicas": 1, "unit": {
-      "run": {"kind": "nixos", "ephemeral": true, "publish": {"http": 80}, "modules": [{"name": "grafana.nix", "text": "{\n  services.grafana.settings.server.http_port = 80;\n}\n"}]},
-      "cpu": "100m", "memory": "128MiB", "ports": {"http": {"fixed": 3000}}}},
+      "run": {"kind": "nixos", "ephemeral": true, "publish": {"http": {"port": 3000}}, "modules": [{"name": "grafana.nix", "text": "{\n  services.grafana.settings.server.http_port = 80;\n}\n"}]},
+      "cpu": "100m", "memory": "128MiB", "ports": {"http": {"fixed": 80}}}},
     "vault": {"replicas": 1, "unit": {
       "run": {"kind": "microvm", "modules": [{"name": "guests/vault.nix", "text": "{ services.vault.enable = true; }\n"}]},
       "cpu": "1500m", "memory": "600MiB", "ports": {"api": "dynamic"}, "volumes": {"keys": {}}, "uses": ["store"], "env": {"LEVEL": "100%"}}}
@@ -168,6 +168,7 @@ pub(crate) fn expected(plan: &NodeConfig, id: &ReplicaId) -> (Vec<String>, BTree
         index: id.index,
         node: &plan.node,
         address: &plan.address,
+        ip: &plan.address,
         revision: &replica.revision,
         ports: &replica.ports,
         endpoints: "/etc/icefield/endpoints",

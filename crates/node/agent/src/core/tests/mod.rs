@@ -45,6 +45,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
         cluster: name("test"),
         node: name("n1"),
         address: "10.0.0.1".into(),
+        network: None,
         system: "x86_64-linux".into(),
         base: None,
         nixos: None,
@@ -68,6 +69,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
             id,
             PlannedReplica {
                 revision,
+                ip: None,
                 ports: BTreeMap::new(),
                 volumes: BTreeMap::new(),
                 restart: 0,
@@ -181,6 +183,7 @@ fn incarnation(unit: &Unit) -> Incarnation {
         revision: unit.revision(),
         ports: BTreeMap::new(),
         address: "10.0.0.1".into(),
+        ip: None,
         volumes: BTreeMap::new(),
         restart: 0,
     }

@@ -52,12 +52,29 @@ fn a_replica_at_its_restart_limit_stays_down_until_its_spec_changes() {
 }
 
 #[test]
+fn a_successful_exit_completes_a_replica_until_the_next_boot() {
+    for restart in [RestartPolicy::NEVER, RestartPolicy::ON_FAILURE] {
+        let unit = Unit { restart, ..unit(1, None) };
+        let mut world = up(&unit);
+        let exit = Exit { code: Some(0), took: Millis::default() };
+        world.on_event("web/0", Event::Exited { exit_reason: "exited with status 0".into(), exit });
+        assert_eq!((world.reconcile(), world.due()), (vec![], None));
+        assert_eq!(world.report(), "completed 0: exited with status 0");
+
+        let mut world = World::new(node_config(&[("web/0", &unit)]));
+        let found = InitialState::Rebooted { incarnation: incarnation(&unit), restarts: 0, exit_reason: String::new() };
+        world.state.adopt("web/0".parse().unwrap(), found, world.now);
+        assert_eq!(world.reconcile(), ["start web/0"]);
+    }
+}
+
+#[test]
 fn disabled_restarts_survive_an_agent_restart() {
     let once = Unit { restart: RestartPolicy::NEVER, ..unit(1, None) };
     let mut world = World::new(node_config(&[("web/0", &once)]));
     let incarnation = incarnation(&once);
-    let exit = Exit { code: Some(0), took: Millis::default() };
-    let exit_reason = "exited with status 0, while the agent was down".into();
+    let exit = Exit { code: Some(1), took: Millis::default() };
+    let exit_reason = "exited with status 1, while the agent was down".into();
     world.state.adopt(
         "web/0".parse().unwrap(),
         InitialState::Exited { incarnation, restarts: 0, failures: 0, exit_reason, exit, once: false },

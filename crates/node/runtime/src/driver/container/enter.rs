@@ -30,7 +30,7 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
                 let term = std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM"));
                 podman.arg("--tty").args(term.map(|term| format!("--env=TERM={term}")));
             }
-            Err(podman.arg(&container.name).arg(program).args(arguments).exec()).context("start Podman")
+            Err(podman.arg(&container.main.name).arg(program).args(arguments).exec()).context("start Podman")
         }
         // The image needs no `tar` for these.
         Task::Pack(path) => join_file_system(dirs).map(|()| pack(path)),

@@ -4,33 +4,40 @@
 //! to the monitor, and exits with the container's status. The container writes to the monitor's pipe. So there is no Podman daemon, and no
 //! polling.
 //!
-//! - `spec` turns a unit into options of Podman.
-//! - `run` is the monitor's work.
+//! - `spec` and `options` turn a unit into options of Podman.
+//! - `run` is the monitor's work. `pod`, `environment` and `streams` handle single containers for it.
+//! - `mounts` has the options for mounts; `mount_setup` prepares their sources before the first container starts.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `enter` does tasks in a running container.
 //! - `nixos` and `terminal` have what a container with its own systemd needs besides.
 
 mod enter;
+mod environment;
 mod hook;
+mod mount_setup;
+mod mounted_image;
+mod mounts;
 mod nixos;
+mod options;
+mod pod;
 mod run;
 mod spec;
+mod streams;
 mod terminal;
 
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
 
 use icefield_spec::{Image, Run, Unit};
 use rustix::process::geteuid;
 
 pub(crate) use self::hook::network_hook;
+pub(crate) use self::mount_setup::set_up_mounts;
 use self::spec::ContainerSpec;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
-use crate::data::{DataDir, ReplicaDir, record};
+use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, LaunchSpec, Task, fail, join_monitor_cgroups, take_secret_variables};
-use crate::process::Process;
 use crate::{Account, StartError};
 
 /// Marker files in a replica's directory. They exist while Podman may still hold its container, or secrets for it.
@@ -38,9 +45,6 @@ const CONTAINER_MARKER_FILE: &str = "container";
 const SECRETS_MARKER_FILE: &str = "container-secrets";
 /// The record of the container's init process, in a replica's directory.
 const INIT_PROCESS_FILE: &str = "container.json";
-
-/// The file with the container's address on the bridge, in a replica's directory.
-const ADDRESS_FILE: &str = "container.address";
 
 /// Runs containers that share the kernel of their node.
 #[derive(PartialEq, Eq)]
@@ -66,11 +70,13 @@ impl Driver for ContainerDriver {
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
         let podman = Podman::open(host)?;
-        match &unit.run {
-            Run::Nixos(_) => nixos::prepare(host, built_closure(unit, system).map_err(io::Error::other)?),
-            Run::Container(container) if matches!(container.image, Image::Nix { .. }) => Ok(()),
-            _ => NodeImage::of(host, unit, system).map_err(io::Error::other)?.load(&podman),
+        if matches!(unit.run, Run::Nixos(_)) {
+            return nixos::prepare(host, built_closure(unit, system).map_err(io::Error::other)?);
         }
+        for container in unit.run.containers().filter(|container| !matches!(container.image, Image::Nix { .. })) {
+            NodeImage::of_container(host, container, system).map_err(io::Error::other)?.load(&podman)?;
+        }
+        Ok(())
     }
 
     fn account(&self, _host: &DriverHost, own: Option<Account>) -> Option<Account> {
@@ -86,7 +92,7 @@ impl Driver for ContainerDriver {
         let container = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
         let join_cgroups = || join_monitor_cgroups(spec);
-        monitor_main(dirs, supervisor, join_cgroups, async |monitor| {
+        monitor_main(dirs, supervisor, join_cgroups, async |monitor, ()| {
             run::run(monitor, spec, dirs, container, secrets).await
         })
     }
@@ -103,7 +109,8 @@ impl Driver for ContainerDriver {
     }
 
     fn clean_up(&self, spec: &LaunchSpec, dirs: &ReplicaDir) {
-        let Ok(ContainerSpec { podman, name, .. }) = sandbox::settings(spec) else { return };
+        let Ok(settings) = sandbox::settings::<ContainerSpec>(spec) else { return };
+        let podman = &settings.podman;
         let remove = |record: &str, words: &[&str]| {
             let record = dirs.root().join(record);
             let Ok(names) = fs::read_to_string(&record) else { return };
@@ -120,9 +127,11 @@ impl Driver for ContainerDriver {
             }
             let _ = fs::remove_file(record);
         };
-        remove(CONTAINER_MARKER_FILE, &["rm", "--force", "--ignore", "--time=0"]);
+        // The marker names the first container, on which all others depend.
+        remove(CONTAINER_MARKER_FILE, &["rm", "--depend", "--force", "--ignore", "--time=0"]);
         remove(SECRETS_MARKER_FILE, &["secret", "rm"]);
-        let _ = fs::remove_file(run::env_file_path(&podman, &name));
+        let _ = fs::remove_file(environment::env_file_path(&settings));
+        settings.mounts.clean_up(podman);
     }
 
     fn prune(&self, host: &DriverHost) {
@@ -134,14 +143,6 @@ impl Driver for ContainerDriver {
 
     fn shut_down(&self, dirs: &DataDir) {
         Podman::remove(dirs);
+        mount_setup::unpin_all(dirs);
     }
-}
-
-/// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
-pub fn bridge_address(dirs: &ReplicaDir) -> Option<Ipv4Addr> {
-    let process: Process = record::read(&dirs.root().join(INIT_PROCESS_FILE)).ok()??;
-    if !process.is_alive() {
-        return None;
-    }
-    fs::read_to_string(dirs.root().join(ADDRESS_FILE)).ok()?.trim().parse().ok()
 }

@@ -10,37 +10,27 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
+use super::network::Nic;
 use super::qemu::SOCKET;
 use super::run::volume_disk;
 use super::spec::{Disk, Hardware};
 use crate::context::Context as _;
 use crate::driver::sandbox::run_tool_with_disk_guard;
 
-/// The programs that must be installed.
-pub(super) const REQUIRED_EXECUTABLES: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
+pub(super) const EXECUTABLE: &str = "firecracker";
 
 /// The copy of the root disk, in the working directory. Firecracker has no copy-on-write overlay.
 pub(super) const ROOT_COPY: &str = "root.disk";
-
-/// Bridges the guest's device (`tap1`) to that of slirp4netns (`tap0`), and execs Firecracker.
-const START_SCRIPT: &str = "ip -batch - << END && exec firecracker --api-sock \"$0\" --level Error
-link add bridge0 type bridge
-tuntap add tap0 mode tap
-tuntap add tap1 mode tap
-link set tap0 master bridge0 up
-link set tap1 master bridge0 up
-link set bridge0 up
-END";
 
 /// The timeouts for a Firecracker API request, and for copying the root disk.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Returns the command that starts Firecracker in a network namespace of its own, which needs no privileges.
+/// Returns the command that starts Firecracker.
 pub(super) fn command(hardware: &Hardware) -> Command {
-    let mut command = Command::new("unshare");
+    let mut command = Command::new(EXECUTABLE);
     command.env_clear().env("PATH", &hardware.path);
-    command.args(["--user", "--map-root-user", "--net", "sh", "-c", START_SCRIPT, SOCKET]);
+    command.args(["--api-sock", SOCKET, "--level", "Error"]);
     command
 }
 
@@ -58,7 +48,7 @@ pub(super) async fn is_listening() -> bool {
 }
 
 /// Configures and boots the VM through the Firecracker API.
-pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()> {
+pub(super) async fn boot(hardware: &Hardware, identity: &Path, nics: &[Nic]) -> io::Result<()> {
     put("/machine-config", json!({"vcpu_count": hardware.vcpus, "mem_size_mib": hardware.memory.get() >> 20})).await?;
     let mut source = json!({"kernel_image_path": hardware.kernel, "boot_args": hardware.cmdline});
     if let Some(initrd) = &hardware.initrd {
@@ -81,7 +71,10 @@ pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()>
         });
         put(&format!("/drives/{id}"), drive).await?;
     }
-    put("/network-interfaces/net", json!({"iface_id": "net", "host_dev_name": "tap1"})).await?;
+    for Nic { tap, mac } in nics {
+        let interface = json!({"iface_id": tap, "host_dev_name": tap, "guest_mac": mac});
+        put(&format!("/network-interfaces/{tap}"), interface).await?;
+    }
     put("/entropy", json!({})).await?;
     put("/actions", json!({"action_type": "InstanceStart"})).await
 }

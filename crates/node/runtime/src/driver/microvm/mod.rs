@@ -7,13 +7,14 @@
 //! - `spec` describes the virtual machine of one replica.
 //! - `run` is the monitor's main loop, and `identity` writes the config drive.
 //! - `qemu` and `firecracker` start and control the VMMs; `snapshot` saves a booted kernel.
-//! - `client` talks to the guest agent.
+//! - `network` connects the guest, and `client` talks to the guest agent.
 
 mod boot;
 mod client;
 mod disks;
 mod firecracker;
 mod identity;
+mod network;
 mod qemu;
 mod run;
 mod snapshot;
@@ -28,7 +29,7 @@ use self::spec::VmSpec;
 use super::sandbox::{self, Podman, monitor_main};
 use super::{Driver, DriverHost, DriverSpec, Launch};
 use crate::data::{DataDir, ReplicaDir};
-use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, take_secret_variables};
+use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, join_cgroups, take_secret_variables};
 use crate::{Account, StartError};
 
 /// Runs one kind of guest on one VMM.
@@ -57,10 +58,10 @@ impl Driver for MicrovmDriver {
         let has_vmm = match self.vmm {
             Vmm::Qemu => cfg!(target_arch = "x86_64") && host.has_tools(&[qemu::QEMU_EXECUTABLE]),
             // Firecracker is only installed where KVM exists, and reports the error itself if KVM is unusable.
-            Vmm::Firecracker => host.has_tools(&firecracker::REQUIRED_EXECUTABLES),
+            Vmm::Firecracker => host.has_tools(&[firecracker::EXECUTABLE]),
         };
         let has_guest = !self.runs_images || (host.kernel.is_some() && host.has_tools(&["podman"]));
-        has_vmm && has_guest && host.has_tools(&["mke2fs"])
+        has_vmm && has_guest && host.has_tools(&["mke2fs", "ip"])
     }
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
@@ -85,14 +86,23 @@ impl Driver for MicrovmDriver {
 
     fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
         let secrets = take_secret_variables(spec)?;
-        let machine = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
-        // A guest that escapes its VM has only the permissions of the service's user.
-        let change_user = || enter_replica(spec, dirs);
-        monitor_main(dirs, supervisor, change_user, async |monitor| run::run(monitor, spec, machine, secrets).await)
+        let prepare = || {
+            let machine = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
+            // The helpers count against the replica's limits.
+            join_cgroups(spec)?;
+            let helpers = network::set_up(spec, dirs, &machine).map_err(ExecError::Sandbox)?;
+            // A guest that escapes its VM has only the permissions of the service's user.
+            enter_replica(spec, dirs)?;
+            Ok((machine, helpers))
+        };
+        monitor_main(dirs, supervisor, prepare, async |monitor, (machine, helpers)| {
+            run::run(monitor, spec, machine, helpers, secrets).await
+        })
     }
 
     fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         let done = sandbox::settings(spec).and_then(|machine: VmSpec| {
+            network::enter(dirs)?;
             enter_replica(spec, dirs).map_err(io::Error::other)?;
             client::run_task(&machine.channel, task)
         });

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::network::Nic;
 use super::run::volume_disk;
 use super::spec::{Disk, Hardware};
 use crate::context::Context as _;
-use crate::driver::sandbox::Forward;
-use crate::network::GUEST_ADDRESS;
 
 pub(super) const QEMU_EXECUTABLE: &str = "qemu-system-x86_64";
 /// The QMP socket, in QEMU's working directory.
@@ -20,8 +19,8 @@ pub(super) const SOCKET: &str = "vmm.sock";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command line of QEMU. The guest's console is its stdout, and it keeps what the guest writes to its root in its working
-/// directory.
-pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
+/// directory. The caller must add a backend for each of the `nics`, whose ID is the name of its tap.
+pub(super) fn command(hardware: &Hardware, identity: &Path, nics: &[Nic]) -> Command {
     let mut command = Command::new(QEMU_EXECUTABLE);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
     command.args([
@@ -63,22 +62,16 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
         command.arg("-drive").arg(format!("id=disk{number},if=none,format=raw,{how},file={}", escaped(&file)));
         command.args(["-device", &format!("virtio-blk-device,drive=disk{number}")]);
     }
-    let mut network = format!("user,id=net,ipv6=off,dhcpstart={GUEST_ADDRESS}");
-    for forward in forwards {
-        let protocol = forward.protocol;
-        let address = forward.ipv4()?;
-        let port = forward.from.port();
-        network += &format!(",hostfwd={protocol}:{address}:{port}-{GUEST_ADDRESS}:{}", forward.to);
+    for Nic { tap, mac } in nics {
+        command.args(["-device", &format!("virtio-net-device,netdev={tap},mac={mac}")]);
     }
-    command.args(["-netdev", &network]);
-    command.args(["-device", "virtio-net-device,netdev=net"]);
     command.args(["-device", "virtio-rng-device"]);
     if let Some(store) = &hardware.store {
         let share = format!("local,id=store,security_model=none,readonly=on,multidevs=remap,path={}", escaped(store));
         command.args(["-fsdev", &share]);
         command.args(["-device", "virtio-9p-device,fsdev=store,mount_tag=store"]);
     }
-    Ok(command)
+    command
 }
 
 /// Returns kernel options that preset the TSC frequency of an emulated machine to the host's. On a busy node, the guest would hang while

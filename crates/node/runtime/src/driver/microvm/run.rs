@@ -12,15 +12,15 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::identity::{IdentityDisk, archive};
+use super::network::{Nic, nics};
 use super::qemu::{self, Qmp};
 use super::spec::{Disk, VmSpec};
 use super::{client, firecracker, snapshot};
 use crate::context::Context as _;
-use crate::driver::sandbox::{
-    Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_with_disk_guard,
-};
+use crate::driver::sandbox::{Monitor, MonitorEvent, delete, random, run_tool_with_disk_guard};
 use crate::guest::{GuestAction, GuestMessage};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
+use crate::network::helper::NetworkHelpers;
 use crate::time::unix_time;
 
 /// The interval for polling files for changes, and for repeating a shutdown request.
@@ -36,12 +36,11 @@ pub(super) async fn run(
     monitor: &mut Monitor,
     spec: &LaunchSpec,
     mut machine: VmSpec,
+    network: NetworkHelpers,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
     std::env::set_current_dir(&spec.program.directory)?;
     [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
-    listening_address(&spec.incarnation.address, &mut machine.forwards)?;
-    machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
         if let Disk::Volume(directory, size) = disk {
             create_volume(&machine.hardware.path, directory, *size)
@@ -55,8 +54,8 @@ pub(super) async fn run(
     let identity = IdentityDisk::new(&machine.guest, &machine.files)?;
     machine.guest.variables.clear();
     monitor.console.watch_serial(machine.ready.clone());
-    let (vmm, network) = match machine.hardware.vmm {
-        Vmm::Qemu => (start_qemu(monitor, &machine, &identity).await?, None),
+    let vmm = match machine.hardware.vmm {
+        Vmm::Qemu => start_qemu(monitor, &machine, &identity).await?,
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
     let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
@@ -66,7 +65,11 @@ pub(super) async fn run(
 }
 
 async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &IdentityDisk) -> io::Result<Pid> {
-    let mut command = qemu::command(&machine.hardware, &identity.path(), &machine.forwards)?;
+    let nics = nics(machine.bridge.as_ref());
+    let mut command = qemu::command(&machine.hardware, &identity.path(), &nics);
+    for Nic { tap, .. } in nics {
+        command.args(["-netdev", &format!("tap,id={tap},ifname={tap},script=no,downscript=no")]);
+    }
     qemu::confine(&mut command);
     let Some(file) = &machine.snapshot else { return monitor.spawn(&mut command, Stdio::null()) };
     let vmm =
@@ -85,11 +88,7 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
     Ok(vmm)
 }
 
-async fn start_firecracker(
-    monitor: &mut Monitor,
-    machine: &VmSpec,
-    identity: &IdentityDisk,
-) -> io::Result<(Pid, Option<Pid>)> {
+async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &IdentityDisk) -> io::Result<Pid> {
     firecracker::copy_root(&machine.hardware)?;
     let vmm = monitor.spawn(&mut firecracker::command(&machine.hardware), Stdio::null())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
@@ -99,9 +98,8 @@ async fn start_firecracker(
             return Err(io::Error::other(format!("Firecracker failed to start: {}", monitor.console.last_line())));
         }
     }
-    let network = UserNetwork::start(&machine.hardware.path, vmm, Tap::Bridged, &machine.forwards).await?;
-    firecracker::boot(&machine.hardware, &identity.path()).await?;
-    Ok((vmm, Some(network.process)))
+    firecracker::boot(&machine.hardware, &identity.path(), &nics(machine.bridge.as_ref())).await?;
+    Ok(vmm)
 }
 
 /// Creates the disk of a volume, unless it has one.
@@ -135,8 +133,7 @@ fn file_versions(machine: &VmSpec) -> Vec<Option<(u64, i64, i64)>> {
 struct RunningMachine {
     machine: VmSpec,
     vmm: Pid,
-    /// The slirp4netns process, unless the VMM provides networking.
-    network: Option<Pid>,
+    network: NetworkHelpers,
     /// The versions of the files that the guest has.
     versions: Vec<Option<(u64, i64, i64)>>,
     is_ready: bool,
@@ -171,9 +168,7 @@ impl RunningMachine {
             if let Some(status) = monitor.status(self.vmm) {
                 return self.outcome(monitor, status);
             }
-            if self.network.is_some_and(|network| monitor.status(network).is_some()) {
-                return Err(io::Error::other("slirp4netns, which provides its network, has exited"));
-            }
+            self.network.check(monitor)?;
             match monitor.next(deadline).await? {
                 MonitorEvent::Changed => continue,
                 MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("stopped while booting")),

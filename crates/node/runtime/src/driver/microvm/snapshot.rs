@@ -17,6 +17,7 @@ use serde_json::json;
 use super::boot::BootFiles;
 use super::disks::write_atomically;
 use super::identity::IdentityDisk;
+use super::network::{Nic, nics};
 use super::qemu::{self, Qmp};
 use super::spec::Hardware;
 use crate::console::Console;
@@ -30,7 +31,12 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
     let taken = write_atomically(host, file, |draft| {
         let directory = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
-        let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;
+        let nics = nics(None);
+        let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &nics);
+        for Nic { tap, .. } in nics {
+            // The guest has no address yet, so its interface leads to an empty hub.
+            command.args(["-netdev", &format!("hubport,id={tap},hubid=0")]);
+        }
         let mut qemu =
             command.current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let saved = await_init(&mut qemu, limit).and_then(|()| save(draft, limit));

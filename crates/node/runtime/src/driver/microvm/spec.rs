@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use icefield_spec::{Bytes, Container, ContainerMount, Microvm, Millis, Run, Stop, StopTarget, Unit, VmSettings, Vmm};
@@ -8,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::boot::BootFiles;
 use super::disks;
+use super::network::{BRIDGED_GUEST_ADDRESS, BridgePort};
 use crate::StartError;
-use crate::driver::sandbox::{
-    self, FILES_DIR, Forward, NodeImage, VOLUMES_DIR, forwards, host_name, random, random_hex,
-};
+use crate::driver::sandbox::{self, FILES_DIR, NodeImage, VOLUMES_DIR, host_name, random_hex};
 use crate::driver::{DriverHost, DriverSpec, Launch};
-use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
+use crate::guest::{CHANNEL_PORT, GuestDisk, GuestNetwork, GuestProgram, GuestRouting, GuestSpec};
 use crate::launch::ExecContext;
-use crate::network::GATEWAY;
+use crate::network::resolver::resolv_conf;
+use crate::network::{Attachment, MONITOR_ADDRESS, hosts_file};
 
 /// The memory overhead of the monitor and the VMM.
 const MEMORY_OVERHEAD: Bytes = Bytes::new(192 << 20);
@@ -26,7 +25,8 @@ const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct VmSpec {
     pub(super) hardware: Hardware,
-    pub(super) forwards: Vec<Forward>,
+    /// The guest's port on a bridge of the host, if it is not in the cluster network.
+    pub(super) bridge: Option<BridgePort>,
     pub(super) channel: GuestChannel,
     /// The console output that marks the guest as ready; `None` if the guest agent reports readiness.
     pub(super) ready: Option<String>,
@@ -73,8 +73,9 @@ pub(super) enum Disk {
 /// The control channel to the guest agent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct GuestChannel {
+    /// The guest agent's address in the network namespace of the monitor.
     pub(super) address: SocketAddr,
-    /// The token that authenticates requests, since any process on the node can reach the address.
+    /// The token that authenticates requests, since programs in the guest can also reach the address.
     pub(super) token: String,
 }
 
@@ -145,24 +146,28 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         }
         _ => return Err(StartError::permanent("the unit is not a virtual machine")),
     };
-    let channel = channel()
-        .map_err(|error| StartError::retryable(format!("no free port for the guest's control channel: {error}")))?;
-    let mut resolver = sandbox::resolver(host, launch);
-    // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
-    if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {
-        resolver.upstream.set_ip(GATEWAY.into());
+    if let Run::Microvm(machine) = &unit.run
+        && !machine.is_nixos()
+        && let Some(Attachment { address, gateway, .. }) = launch.network
+    {
+        // This serves guests that do not run `guest setup`. It comes first, so that the unit's own parameters override it.
+        hardware.cmdline.insert_str(0, &format!("ip={address}::{gateway}:255.255.255.0::eth0:off:{MONITOR_ADDRESS} "));
     }
+    let network = guest_network(launch);
+    let token = random_hex::<32>().map_err(StartError::retryable)?;
+    let channel = GuestChannel { address: (network.address, CHANNEL_PORT).into(), token };
     let guest = GuestSpec {
         host_name: host_name(launch),
         token: channel.token.clone(),
-        resolver,
+        variables: BTreeMap::new(),
+        network,
         disks,
         program,
-        ..GuestSpec::default()
+        resumed: None,
     };
     let settings = VmSpec {
         hardware,
-        forwards: forwards(launch),
+        bridge: BridgePort::of(launch),
         channel,
         ready,
         boot_timeout: unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT),
@@ -171,20 +176,16 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         files: guest_files(launch),
         has_changing_files: !unit.peers().is_empty(),
     };
-    sandbox::build_spec(launch, files.closure, MEMORY_OVERHEAD, &settings)
+    sandbox::build_spec(host, launch, files.closure, MEMORY_OVERHEAD, &settings)
 }
 
-impl GuestChannel {
-    pub(super) const fn forward(&self) -> Forward {
-        Forward::tcp(self.address, CHANNEL_PORT)
-    }
-}
-
-/// Picks a free port at a random loopback address, where no other program is going to take it.
-fn channel() -> io::Result<GuestChannel> {
-    let [b, c, d] = random()?;
-    let address = TcpListener::bind((Ipv4Addr::new(127, b.clamp(1, 254), c, d), 0))?.local_addr()?;
-    Ok(GuestChannel { address, token: random_hex::<32>()? })
+fn guest_network(launch: &Launch<'_>) -> GuestNetwork {
+    let hosts = hosts_file(launch);
+    let Some(&Attachment { address, gateway, mtu, .. }) = launch.network else {
+        return GuestNetwork { address: BRIDGED_GUEST_ADDRESS, hosts, routing: None };
+    };
+    let routing = GuestRouting { gateway, mtu, resolv_conf: resolv_conf(MONITOR_ADDRESS) };
+    GuestNetwork { address, hosts, routing: Some(routing) }
 }
 
 fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {
@@ -198,10 +199,20 @@ fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {
 fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<GuestProgram, StartError> {
     let unit = launch.unit;
     let image = NodeImage::of(host, unit, launch.system)?.settings().map_err(StartError::retryable)?;
-    let volumes = container.mounts.iter().filter_map(|(target, mount)| match mount {
-        ContainerMount::Volume { volume } => Some((format!("{VOLUMES_DIR}/{volume}"), target.clone())),
-        _ => None,
-    });
+    let mut volumes = Vec::new();
+    let mut seeds = Vec::new();
+    for (target, mount) in &container.mounts {
+        match mount {
+            ContainerMount::Volume(mount) => {
+                let paths = (format!("{VOLUMES_DIR}/{}", mount.volume), target.clone());
+                seeds.extend(mount.seed.then(|| paths.clone()));
+                volumes.push(paths);
+            }
+            // The build turns it into a package.
+            ContainerMount::Bind(_) => return Err(crate::driver::not_built(launch.system)),
+            _ => {}
+        }
+    }
     let files = unit.files.keys().map(|path| (format!("{FILES_DIR}{path}"), path.clone()));
     let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES_DIR}/{key}")))).collect();
     let exec_context = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
@@ -214,6 +225,7 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
         exec_context,
         read_only_root: unit.process.read_only_root,
         tmpfs: container.tmpfs.iter().cloned().collect(),
-        binds: volumes.chain(files).collect(),
+        seeds,
+        binds: volumes.into_iter().chain(files).collect(),
     })
 }

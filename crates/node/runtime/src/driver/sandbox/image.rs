@@ -48,9 +48,15 @@ pub(crate) fn is_orphaned(host: &DriverHost, name: &str) -> bool {
 }
 
 impl NodeImage {
-    /// Returns the image of a container on nodes of `system`.
+    /// Returns the image of a unit's main container on nodes of `system`.
     pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
-        let files = unit.run.image_for_system(system).ok_or_else(|| not_built(system))?;
+        Self::of_container(host, unit.run.containers().next().ok_or_else(|| not_built(system))?, system)
+    }
+
+    /// Returns the image of a container on nodes of `system`.
+    pub(crate) fn of_container(host: &DriverHost, container: &Container, system: &str) -> Result<Self, StartError> {
+        let files = container.stored.as_ref().and_then(|stored| stored.systems.get(system));
+        let files = files.ok_or_else(|| not_built(system))?;
         let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB_FILE_NAME);
         Ok(Self {
             name: format!("{}.{}", files.config.base_name(), Revision::of(files)),

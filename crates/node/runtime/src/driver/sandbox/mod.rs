@@ -9,30 +9,27 @@ mod monitor;
 mod podman;
 mod progress;
 mod tool;
-mod user_network;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use icefield_spec::{Bytes, DOMAIN, Name, Package, Unit};
+use icefield_spec::{Bytes, Package};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(super) use self::image::{ImageSettings, NodeImage, is_orphaned};
-pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
+pub(crate) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
 pub use self::progress::RunProgress;
 pub use self::tool::run_tool;
 pub(crate) use self::tool::run_tool_with_stdout;
-pub(super) use self::tool::{delete, run_tool_with_disk_guard};
-pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
+pub(crate) use self::tool::{RESERVED_BYTES, delete, run_tool_with_disk_guard};
 use super::{DriverHost, DriverSpec, Launch};
 use crate::StartError;
 use crate::context::Context as _;
 use crate::launch::{LaunchSpec, ProgramSpec, SandboxSpec};
-use crate::network::resolver::Resolver;
+use crate::network::ReplicaNetwork;
 
 /// The directory in a sandbox with a directory for each volume.
 pub const VOLUMES_DIR: &str = "/volumes";
@@ -43,6 +40,7 @@ pub const FILES_DIR: &str = "/run/icefield/files";
 
 /// Builds the driver spec for a sandbox. `closure` must stay in the store while it runs.
 pub(super) fn build_spec(
+    host: &DriverHost,
     launch: &Launch<'_>,
     closure: Option<PathBuf>,
     overhead: Bytes,
@@ -50,7 +48,7 @@ pub(super) fn build_spec(
 ) -> Result<DriverSpec, StartError> {
     let sandbox = SandboxSpec {
         driver: launch.unit.run.driver().to_owned(),
-        forwards_ports: launch.unit.run.published_ports().is_some(),
+        network: ReplicaNetwork::of(host, launch)?,
         overhead,
         settings: serde_json::to_value(settings).map_err(StartError::permanent)?,
     };
@@ -69,24 +67,11 @@ pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> 
     T::deserialize(&sandbox.settings).context("read the launch spec")
 }
 
-/// Returns a replica's port numbers inside its sandbox. `on_node` are the host ports.
-pub fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
-    let published = |name: &Name| unit.run.published_ports()?.get(name).copied();
-    on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
-}
-
-/// Returns the DNS settings for a replica; `None` if the agent serves no DNS, or the replica needs port 53 itself.
-pub(super) fn resolver(host: &DriverHost, launch: &Launch<'_>) -> Option<Resolver> {
-    if inner_ports(launch.unit, &launch.incarnation.ports).values().any(|port| *port == 53) {
-        return None;
-    }
-    let cluster = format!("{}.{DOMAIN}", launch.cluster);
-    let namespace = launch.id.service.namespace().map(|namespace| format!("{namespace}.{cluster}"));
-    Some(Resolver { upstream: host.dns?, search: namespace.into_iter().chain([cluster]).collect() })
-}
-
 /// Returns the host name of a replica.
-pub(super) fn host_name(launch: &Launch<'_>) -> String {
+pub(crate) fn host_name(launch: &Launch<'_>) -> String {
+    if let Some(name) = launch.unit.run.containers().next().and_then(|main| main.options.hostname.clone()) {
+        return name;
+    }
     // With the largest index, the name has the 63 characters that a label may have.
     format!("{:.52}-{}", launch.id.service.name(), launch.id.index)
 }
@@ -119,6 +104,6 @@ pub(super) fn random_hex<const N: usize>() -> io::Result<String> {
 }
 
 /// Returns a path as text. The agent's directory is UTF-8, and so is everything that a spec names.
-pub(super) fn text(path: &Path) -> String {
+pub(crate) fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -51,19 +51,20 @@ pub(crate) enum MonitorEvent {
 
 /// Makes this process a monitor, and records the outcome that `run` returns. An error before that is a failed start.
 ///
-/// `change_user` is called first. It may give up the agent's privileges.
-pub(crate) fn monitor_main(
+/// `prepare` is called first, while the process has only one thread. It may give up the agent's privileges. `run` gets its result.
+pub(crate) fn monitor_main<T>(
     dirs: &ReplicaDir,
     supervisor: &str,
-    change_user: impl FnOnce() -> Result<(), ExecError>,
-    run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
+    prepare: impl FnOnce() -> Result<T, ExecError>,
+    run: impl AsyncFnOnce(&mut Monitor, T) -> io::Result<Outcome>,
 ) -> Result<(), ExecError> {
     let progress = RunProgress::open(dirs).map_err(ExecError::Sandbox)?;
-    change_user()?;
+    let prepared = prepare()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ExecError::Sandbox)?;
     let watched = runtime.block_on(async {
         let mut monitor = Monitor::new(progress, supervisor)?;
-        let outcome = run(&mut monitor).await.unwrap_or_else(|error| Outcome::Failed { message: error.to_string() });
+        let outcome =
+            run(&mut monitor, prepared).await.unwrap_or_else(|error| Outcome::Failed { message: error.to_string() });
         // The supervisor does this too, unless it is gone.
         signal_descendants(&[Signal::KILL]);
         monitor.drain_output();
@@ -112,6 +113,11 @@ impl Monitor {
     /// Returns the status of a child, if it has exited. All of its output has then reached the console.
     pub(crate) fn status(&self, child: Pid) -> Option<WaitStatus> {
         self.exited.get(&child.as_raw_nonzero().get()).copied()
+    }
+
+    /// Like [`Self::status`], but forgets the child, so that a later one may have the same PID.
+    pub(crate) fn take_status(&mut self, child: Pid) -> Option<WaitStatus> {
+        self.exited.remove(&child.as_raw_nonzero().get())
     }
 
     /// Marks the workload as started.

@@ -50,6 +50,9 @@ impl Podman {
 
     /// Returns the agent's Podman, and sets it up if necessary.
     pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
+        // The node's network namespace may be created while an image is being prepared.
+        static SETUP: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _guard = SETUP.lock();
         let program = host.tool("podman")?;
         // Only runc supports cgroup paths relative to its own, which cgroup v1 requires.
         let runtime = if has_cgroup_v1() { host.tool("runc").ok() } else { None };

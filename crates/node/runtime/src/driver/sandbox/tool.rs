@@ -14,7 +14,7 @@ use crate::context::Context as _;
 /// The number of trailing stderr bytes that are kept.
 const MAX_STDERR: usize = 4 << 10;
 /// The free space in bytes that must stay on a disk. Logs, volumes and records need it more.
-const RESERVED_BYTES: u64 = 256 << 20;
+pub(crate) const RESERVED_BYTES: u64 = 256 << 20;
 /// The interval at which the free space is polled.
 const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 

@@ -1,0 +1,7 @@
+cluster("shop")
+service("a", run = container("a", cap_add = ["SYS_ADMIN"]), memory = "1GiB", memory_limit = "512MiB")
+service("b", run = container("b", sysctls = {"vm.max_map_count": "262144"}))
+service("c", run = container("c", extra_hosts = {"nas": "nowhere"}))
+service("d", run = container("d", cap_add = ["NET_ADMIN"]), user = "postgres")
+service("e", run = container("e", sidecars = [task("log", container("l", mounts = {"/n": node_path("/etc")}))]))
+service("f", run = container("f", sidecars = [task("log", container("l", network = "host"))]))

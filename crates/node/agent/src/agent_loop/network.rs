@@ -1,0 +1,170 @@
+//! Tells the cluster network about the node's replicas, and delays their start until its rules know them.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use icefield_datapath::{HostUsers, RunningSandbox};
+use icefield_plan::{NodeConfig, NodeLink, PlannedReplica, ReplicaId};
+use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
+use icefield_runtime::driver::Drivers;
+use icefield_runtime::network::Attachment;
+use icefield_spec::{ClusterNetwork, Run, ServiceName};
+use tokio::sync::watch;
+
+use super::AgentLoop;
+use super::server_link::set;
+use crate::network::{LocalWorkloads, NetworkStatus, NodeDatapath};
+
+/// The main loop's handle to the network reconciler.
+pub(super) struct NetworkHandle {
+    pub(super) link: NodeLink,
+    pub(super) datapath: Arc<NodeDatapath>,
+    pub(super) local: watch::Sender<Option<LocalWorkloads>>,
+    pub(super) status: NetworkStatus,
+    /// The UIDs of the replicas in the node config.
+    planned_users: HostUsers,
+}
+
+impl NetworkHandle {
+    pub(super) fn new(link: NodeLink, drivers: &Arc<Drivers>) -> Self {
+        Self {
+            datapath: Arc::new(NodeDatapath::new(Arc::clone(drivers), link.user_mode)),
+            link,
+            local: watch::Sender::new(None),
+            status: NetworkStatus::default(),
+            planned_users: HostUsers::default(),
+        }
+    }
+
+    pub(super) fn attachment(&self, id: &ReplicaId) -> Option<&Attachment> {
+        self.status.replicas.get(id)?.as_ref()
+    }
+
+    pub(super) fn error(&self) -> Option<&String> {
+        self.status.error.as_ref().or(self.status.peer_error.as_ref())
+    }
+
+    /// True if the applied rules identify a service by the UIDs that its next process will have.
+    fn knows_users(&self, service: &ServiceName) -> bool {
+        let applied = self.status.users.services.get(service).map_or(&[][..], Vec::as_slice);
+        self.planned_users.services.get(service).into_iter().flatten().all(|uids| applied.contains(uids))
+    }
+}
+
+/// Records that a service runs as `uid`, which for a container is the first of its range.
+fn add_user(users: &mut HostUsers, service: &ServiceName, uid: u32) {
+    let count = if ContainerIds::HOST_ID_RANGE.contains(&uid) { ContainerIds::SIZE } else { 1 };
+    let uids: RangeInclusive<u32> = uid..=uid + (count - 1);
+    let known = users.services.entry(service.clone()).or_default();
+    // Nothing tells a service that runs as root from the agent.
+    if uid != 0 && !known.contains(&uids) {
+        known.push(uids);
+    }
+}
+
+impl AgentLoop {
+    /// Looks up the users for a new node config.
+    pub(super) fn plan_network(&mut self) {
+        let Some(node_config) = self.generation.node_config() else { return };
+        if node_config.network.is_none() || self.network.link.user_mode {
+            return;
+        }
+        let reserved = vec![TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::HOST_ID_RANGE];
+        let mut users = HostUsers { reserved, ..HostUsers::default() };
+        for id in node_config.replicas.keys() {
+            let Some(planned) = node_config.unit(id) else { continue };
+            match self.launcher.accounts.socket_user(&id.service, &planned.unit) {
+                uid if matches!(planned.unit.run, Run::Mesh {}) => users.mesh_proxy = uid,
+                Some(uid) => add_user(&mut users, &id.service, uid),
+                None => {}
+            }
+        }
+        self.network.planned_users = users;
+    }
+
+    /// Sends the reconciler the current users and ports.
+    pub(super) fn update_network(&self) {
+        let Some(node_config) = self.generation.node_config() else { return };
+        if node_config.network.is_none() && self.network.local.borrow().is_none() {
+            return;
+        }
+        let mut users = self.network.planned_users.clone();
+        let mut running = BTreeMap::new();
+        for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
+            let incarnation = &run.spec.incarnation;
+            if let Some(ip) = incarnation.ip {
+                running.insert(
+                    ip,
+                    RunningSandbox {
+                        service: id.service.clone(),
+                        ports: incarnation.ports.values().copied().collect(),
+                    },
+                );
+            }
+            // A terminating replica is no longer in the node config.
+            if let Some(account) = &run.spec.account
+                && !self.network.link.user_mode
+                && (incarnation.ip.is_none() || SERVICE_UIDS.contains(&account.uid))
+            {
+                add_user(&mut users, &id.service, account.uid);
+            }
+        }
+        let mesh = Arc::clone(&self.mesh.published.borrow());
+        set(&self.network.local, Some(LocalWorkloads { cluster: node_config.cluster.clone(), users, running, mesh }));
+    }
+
+    /// Returns the replicas that wait for the cluster network, each with the reason.
+    pub(super) fn waiting_for_network(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
+        let waiting = node_config
+            .replicas
+            .iter()
+            .filter_map(|(id, replica)| Some((id.clone(), self.network_wait_reason(node_config, id, replica)?)));
+        waiting.collect()
+    }
+
+    fn network_wait_reason(
+        &self,
+        node_config: &NodeConfig,
+        id: &ReplicaId,
+        replica: &PlannedReplica,
+    ) -> Option<String> {
+        let network = &self.network;
+        let unit = &node_config.unit(id)?.unit;
+        // Without its driver, the start fails with a more useful message.
+        self.launcher.drivers.of(unit).ok()?;
+        let run = &unit.run;
+        let is_ready = if run.has_own_network() {
+            if replica.ip.is_none() {
+                return Some(match node_config.network {
+                    Some(_) => format!("all {} addresses of the node are in use", ClusterNetwork::REPLICA_OCTETS.len()),
+                    None => "the cluster's range has no subnet left for the node".into(),
+                });
+            }
+            let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
+            if let Some((holder, _)) = others.find(|(_, run)| run.spec.incarnation.ip == replica.ip) {
+                return Some(format!("waiting for its address, until {holder} has stopped"));
+            }
+            network.attachment(id).map(|attachment| attachment.address) == replica.ip
+                && network.knows_users(&id.service)
+        } else {
+            // A plain program also runs on a node whose datapath fails, which `status` shows.
+            let is_exempt = node_config.network.is_none()
+                || network.link.user_mode
+                || network.status.error.is_some()
+                || matches!(run, Run::Mesh {});
+            is_exempt || network.status.replicas.contains_key(id) && network.knows_users(&id.service)
+        };
+        let cause = network.status.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        (!is_ready).then(|| format!("waiting for the cluster network{cause}"))
+    }
+
+    pub(super) fn on_network_changed(&mut self, status: NetworkStatus) {
+        let before = self.network.error().cloned();
+        self.network.status = status;
+        if let Some(error) = self.network.error().filter(|error| Some(*error) != before.as_ref()) {
+            tracing::warn!(error, "the cluster network is failing");
+        }
+        self.request_missing();
+    }
+}

@@ -1,0 +1,55 @@
+//! Changes of the node's datapath. They run in a process of their own, because one with threads cannot enter a user namespace.
+
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::process::Command;
+use std::time::Duration;
+
+use icefield_datapath::{DatapathConfig, DatapathReport};
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::NodeNamespace;
+use crate::driver::DriverHost;
+use crate::driver::sandbox::run_tool_with_stdout;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Applies `config` in `namespace`, or else in the host's network namespace. It blocks.
+///
+/// # Errors
+/// See [`icefield_datapath::apply`].
+pub fn apply_datapath(
+    host: &DriverHost,
+    namespace: Option<&NodeNamespace>,
+    config: &DatapathConfig,
+) -> io::Result<DatapathReport> {
+    let mut input = File::from(memfd_create("config", MemfdFlags::CLOEXEC)?);
+    input.write_all(&serde_json::to_vec(&(namespace, config))?)?;
+    input.rewind()?;
+    let mut output = File::from(memfd_create("report", MemfdFlags::CLOEXEC)?);
+
+    let (program, arguments) = host.shim.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .args(["network", "datapath"])
+        .env_clear()
+        .env("PATH", &host.tool_path)
+        .current_dir("/")
+        .stdin(input);
+    run_tool_with_stdout(&mut command, output.try_clone()?, TIMEOUT)?;
+    output.rewind()?;
+    serde_json::from_str::<Result<_, String>>(&io::read_to_string(output)?)?.map_err(io::Error::other)
+}
+
+/// Runs as `shim network datapath`: reads the request from stdin, and writes the result to stdout.
+pub(super) fn run() -> io::Result<()> {
+    let apply = || {
+        let (namespace, config): (Option<NodeNamespace>, DatapathConfig) =
+            serde_json::from_str(&io::read_to_string(io::stdin())?)?;
+        namespace.iter().try_for_each(NodeNamespace::enter)?;
+        icefield_datapath::apply(&config).map_err(io::Error::other)
+    };
+    serde_json::to_writer(io::stdout(), &apply().map_err(|error| error.to_string()))?;
+    io::stdout().flush()
+}

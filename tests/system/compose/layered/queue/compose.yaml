@@ -1,0 +1,4 @@
+services:
+  queue:
+    build: {args: ["VERSION=${TAG}-${FLAVOUR}"]}
+    environment: [FLAVOUR]
