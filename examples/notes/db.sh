@@ -4,6 +4,7 @@ PATH="$PATH:$(echo /usr/lib/postgresql/*/bin)"  # Debian and Ubuntu install its 
 if [ ! -e "$VOLUME_DATA/PG_VERSION" ]; then
     initdb --pgdata="$VOLUME_DATA" --username=app --pwfile="$FILE_PASSWORD" --auth=scram-sha-256
     echo "host all all all scram-sha-256" >> "$VOLUME_DATA/pg_hba.conf"
+    sync "$VOLUME_DATA/pg_hba.conf"
 else
     # The secret may have changed since then.
     printf "ALTER USER app PASSWORD '%s'\n" "$(sed "s/'/''/g" "$FILE_PASSWORD")" |
