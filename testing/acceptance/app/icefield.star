@@ -9,6 +9,7 @@ service("db",
     ports = {"sql": dynamic()},
     memory = "256MiB",
     health = tcp("sql"),
+    require = {"site": "rack"},
 )
 
 connection = file("pg_service.conf", content = template(text_file("pg_service.conf")))
@@ -29,9 +30,21 @@ service("web",
     ports = {"http": dynamic()},
     health = http("/version", port = "http"),
     spread = [spread("node")],
+    prefer = [prefer("site", "home")],
     after = [migrate],
+)
+
+# Unlike a replica of `web`, it is always on the node behind NAT.
+service("reports",
+    run = exec(["sh", "-c", "echo ready | tee reports; exec busybox httpd -f -p $ICEFIELD_ADDRESS:$PORT_HTTP"]),
+    files = [connection],
+    env = client,
+    ports = {"http": dynamic()},
+    health = tcp("http"),
+    require = {"site": "home"},
+    update = rolling(healthy_for = "1s"),
 )
 
 job("tick", run = exec(["true"]), schedule = cron("* * * * *"), retries = 3)
 
-gateway("public", routes = [route("shop.test", to = "web")])
+gateway("public", routes = [route("shop.test", to = "web"), route("shop.test/reports", to = "reports")])

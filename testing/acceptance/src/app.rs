@@ -21,7 +21,12 @@ pub(crate) struct App {
 impl App {
     /// Creates the repository, its deployer and its secrets, and pushes the first release.
     pub(crate) fn deploy(fleet: &Fleet) -> Self {
-        require::programs(&["psql", "pg_ctlcluster", "/usr/lib/python3/dist-packages/psycopg2/__init__.py"]);
+        require::programs(&[
+            "/bin/busybox",
+            "psql",
+            "pg_ctlcluster",
+            "/usr/lib/python3/dist-packages/psycopg2/__init__.py",
+        ]);
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/app");
         stdout_of(Command::new("cp").args(["-rL", source]).arg(fleet.operator().host_path("/root/shop"))).unwrap();
         fleet.operator().run(
@@ -72,7 +77,8 @@ impl App {
     pub(crate) fn check_settled(&self, fleet: &Fleet, status: &Status) -> Result<(), String> {
         status.service("shop/db")?.check_settled(1)?;
         status.service("shop/web")?.check_settled(self.replicas)?;
-        status.service("shop/public")?.check_settled(fleet.machines.len())
+        status.service("shop/public")?.check_settled(fleet.nodes().count())?;
+        status.service("shop/reports")?.check_settled(1)
     }
 
     /// Checks that every git endpoint serves the last commit.

@@ -13,28 +13,41 @@ use crate::{Machine, Network, Shell, wait_for};
 /// The path of the installed program.
 pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
 
-/// The cluster of docs/high-availability.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
+/// The name of the node behind NAT.
+const HOME: &str = "home";
+
+/// The cluster of docs/high-availability.md with a further node behind NAT, and its operator's laptop.
 pub(crate) struct Fleet {
     pub(crate) network: Rc<Network>,
     pub(crate) laptop: Machine,
+    /// Each is a server, a node and a git endpoint.
     pub(crate) machines: BTreeMap<String, Machine>,
+    /// The node behind NAT.
+    pub(crate) home: Machine,
     /// The number of machines so far, so that no name is used twice.
     created: usize,
 }
 
 impl Fleet {
-    /// Installs a cluster of three machines.
+    /// Installs a cluster of three servers and the node behind NAT.
     pub(crate) fn install() -> Self {
         require::programs(&["git", "bwrap", "slirp4netns"]);
         let network = Network::new();
         let laptop = Machine::new(&network, "laptop");
         laptop.copy_program();
 
-        let mut fleet = Self { network, laptop, machines: BTreeMap::new(), created: 0 };
+        let home = Machine::behind_nat(&network, HOME);
+        let mut fleet = Self { network, laptop, machines: BTreeMap::new(), home, created: 0 };
         for role in ["--new-cluster", "--as-server", "--as-server"] {
             let name = fleet.create_machine();
             fleet.install_on(&name, role);
         }
+        let address = fleet.home.address();
+        let router = fleet.home.external_address();
+        fleet.operator().run(&format!(
+            "printf 'Host {address}\nHostName {router}\n' > .ssh/config
+            icefield install --on ssh://root@{address} --yes"
+        ));
         fleet.apply();
         fleet
     }
@@ -50,6 +63,11 @@ impl Fleet {
 
     pub(crate) fn addresses(&self) -> Vec<Ipv4Addr> {
         self.machines.values().map(Machine::address).collect()
+    }
+
+    /// Returns all machines that run an agent, with their names.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (&str, &Machine)> {
+        self.machines.iter().map(|(name, machine)| (name.as_str(), machine)).chain([(HOME, &self.home)])
     }
 
     /// Boots a machine without Icefield, and returns its name.
@@ -76,8 +94,9 @@ impl Fleet {
         let webhook = format!("http://{}:{WEBHOOK_PORT}/", self.laptop.address());
         let mut file = format!("cluster('acceptance')\ntelemetry(alerts = [webhook('{webhook}')])\n");
         for name in self.machines.keys() {
-            writeln!(file, "node('{name}')").unwrap();
+            writeln!(file, "node('{name}', labels = {{'site': 'rack'}})").unwrap();
         }
+        writeln!(file, "node('{HOME}', labels = {{'site': 'home'}})").unwrap();
         fs::write(self.operator().host_path("/root/icefield.star"), file).unwrap();
         self.operator().run("icefield apply --yes");
     }
@@ -93,13 +112,13 @@ impl Fleet {
         wait_for(what, || check(&self.operator().query("status")?));
     }
 
-    /// Fails unless every machine is a ready node and a voting server, and nothing needs the operator.
+    /// Fails unless every node is ready, every server votes, and nothing needs the operator.
     pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
         if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_historical()) {
             return Err(condition.message.clone());
         }
         let urls = self.server_urls();
-        for (name, machine) in &self.machines {
+        for (name, machine) in self.nodes() {
             status.check_node(name, "ready")?;
             let known = machine.shell().try_run("cat /var/lib/icefield/agent/servers.json")?;
             if let Some(url) = urls.iter().find(|url| !known.contains(*url)) {
@@ -137,7 +156,7 @@ impl Drop for Fleet {
                 eprintln!("--- {title}\n{output}");
             }
         };
-        for (name, machine) in &self.machines {
+        for (name, machine) in self.nodes() {
             show(name, machine, "journalctl --unit 'icefield*' --lines 30 --no-hostname");
         }
         show("cluster", &self.laptop, "icefield events -n 60; icefield status");

@@ -1,7 +1,8 @@
 //! The acceptance suite: a real application on installed machines, under faults.
 //!
-//! Three [`Machine`]s, each with its own systemd, sshd, network namespace and disk, are set up by `icefield install`. An
-//! application with PostgreSQL (`app/`) is deployed by `git push`, and a client uses it through the gateway. A [`Scenario`]
+//! Three [`Machine`]s, each with its own systemd, sshd, network namespace and disk, are set up by `icefield install` as
+//! servers and nodes. A fourth is a node behind a NAT router. An application with PostgreSQL (`app/`) is deployed by
+//! `git push`, and a client uses it through the gateway. A [`Scenario`]
 //! then performs [`Operation`]s, and checks after each:
 //!
 //! 1. No acknowledged write is missing.

@@ -74,6 +74,7 @@ impl Scenario {
             self.fleet.check_settled(status)?;
             self.check_version()
         });
+        wait_for("the node behind NAT", || self.check_node_behind_nat());
         let before = self.client.acknowledged().last().copied().unwrap_or(0);
         wait_for("writes to succeed", || {
             let since: Vec<u64> = self.client.acknowledged().range(before + 1..).copied().collect();
@@ -94,6 +95,16 @@ impl Scenario {
             }
         }
         Ok(())
+    }
+
+    /// Fails unless every gateway, `logs` and `exec` reach a replica behind NAT, and that reaches the database.
+    fn check_node_behind_nat(&self) -> Result<(), String> {
+        let operator = self.fleet.operator();
+        for gateway in self.fleet.addresses() {
+            operator.try_run(&format!("curl -sS --fail --max-time 5 -H 'Host: shop.test' {gateway}/reports"))?;
+        }
+        operator.try_run("icefield logs shop/reports | grep -w ready")?;
+        operator.try_run("icefield exec shop/reports -- psql connect_timeout=5 --command 'SELECT 1'").map(drop)
     }
 
     fn events(&self) -> Vec<Event> {

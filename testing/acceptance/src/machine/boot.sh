@@ -17,6 +17,16 @@ mount -o loop,noinit_itable "$image" $root
 mount -o bind,ro /usr $root/usr
 mount --bind $root/local $root/usr/local
 
+# The network namespace outlives a power cut, but what the machine has configured in it must not.
+# shellcheck disable=SC2016
+nsenter --net=/proc/self/fd/3 sh -ec '
+  nft flush ruleset
+  conntrack --flush
+  for link in $(ip -brief link | grep -o "^ice-[^@ ]*"); do ip link delete "$link" || true; done
+  ip address flush dev lo label lo:ice
+  ip route flush proto 77
+  echo 0 >/proc/sys/net/ipv4/ip_forward'
+
 # Programs in the machine may mount a /proc, as sandboxes do, only if it has one in which nothing is hidden.
 mkdir /run/proc
 mount -t proc proc /run/proc

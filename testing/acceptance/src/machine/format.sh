@@ -15,6 +15,9 @@ for directory in bin sbin lib lib64; do ln -s "usr/$directory" .; done
 for file in alternatives containers dbus-1 ld.so.cache login.defs nsswitch.conf os-release pam.d protocols security services; do
   if [ -e "/etc/$file" ]; then cp -a "/etc/$file" etc; fi
 done
+# The machine's cgroup has no controllers, so Podman's default limit would fail every container.
+mkdir -p etc/containers
+printf '[containers]\npids_limit = 0\n' >etc/containers/containers.conf
 cp /usr/share/base-passwd/passwd.master etc/passwd
 cp /usr/share/base-passwd/group.master etc/group
 echo 'sshd:*:100:65534::/run/sshd:/usr/sbin/nologin' >>etc/passwd

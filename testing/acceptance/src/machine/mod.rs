@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 
@@ -41,6 +41,7 @@ impl Network {
     pub fn new() -> Rc<Self> {
         require::root();
         require::programs(&["systemd-nspawn", "dbus-daemon", "sshd", "ssh", "ip", "mke2fs", "xfs_io", "nsenter"]);
+        require::programs(&["conntrack", "nft", "wg", "wireguard-go"]);
         let network = Self { hosts: Hosts::new(0).unwrap().into(), directory: TempDir::new().unwrap() };
         stdout_of(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f"]).arg(network.ssh_key())).unwrap();
         Rc::new(network)
@@ -64,10 +65,21 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine with this host name, and boots it.
     pub fn new(network: &Rc<Network>, name: &str) -> Self {
+        let host = network.hosts.borrow_mut().add().unwrap();
+        Self::on_host(network, name, host)
+    }
+
+    /// Like [`Self::new`], behind a NAT router of its own that forwards only SSH. All such machines have the same address.
+    pub fn behind_nat(network: &Rc<Network>, name: &str) -> Self {
+        let host = network.hosts.borrow_mut().add_behind_nat().unwrap();
+        Self::on_host(network, name, host)
+    }
+
+    fn on_host(network: &Rc<Network>, name: &str, host: u16) -> Self {
         let mut machine = Self {
             name: name.to_owned(),
             network: Rc::clone(network),
-            host: network.hosts.borrow_mut().add().unwrap(),
+            host,
             directory: TempDir::new().unwrap(),
             container: None,
         };
@@ -86,13 +98,19 @@ impl Machine {
 
     /// Puts the `icefield` that Cargo has built into the machine's `PATH`.
     pub fn copy_program(&self) {
+        // Tests are in target/PROFILE/deps.
+        self.copy_program_from(&std::env::current_exe().unwrap().with_file_name("../icefield"));
+    }
+
+    /// Puts another build of `icefield` into the machine's `PATH`.
+    pub fn copy_program_from(&self, built: &Path) {
+        // More than half of the program is symbols, and it is copied many times.
         require::program("strip");
-        // Tests are in target/PROFILE/deps. More than half of the program is symbols, and it is copied many times.
-        let built = std::env::current_exe().unwrap().with_file_name("../icefield");
         stdout_of(Command::new("strip").arg(built).arg("-o").arg(self.shell().host_path(PROGRAM))).unwrap();
     }
 
-    pub(crate) fn try_shell(&self) -> Option<Shell> {
+    /// Returns root's shell, or `None` if the machine has no power.
+    pub fn try_shell(&self) -> Option<Shell> {
         self.container.as_ref()?.shell()
     }
 
@@ -131,6 +149,11 @@ impl Machine {
     /// Returns its address on the network.
     pub fn address(&self) -> Ipv4Addr {
         self.network.hosts.borrow().address_of(self.host)
+    }
+
+    /// Returns the address that other machines see: that of its NAT router, if it has one.
+    pub fn external_address(&self) -> Ipv4Addr {
+        self.network.hosts.borrow().external_address_of(self.host)
     }
 
     /// Replaces the address by one that no machine has had.

@@ -41,7 +41,7 @@ impl Shell {
     }
 
     /// Returns the host's path to an absolute path of the machine.
-    pub(crate) fn host_path(self, path: &str) -> PathBuf {
+    pub fn host_path(self, path: &str) -> PathBuf {
         format!("/proc/{}/root{path}", self.init.as_raw_nonzero()).into()
     }
 }

@@ -63,7 +63,9 @@ pub(super) fn blackout(scenario: &mut Scenario) -> Expected {
     // Unpacking a new package would flush the whole disk, and hide what the push itself leaves unflushed.
     scenario.app.push_empty_commit(&scenario.fleet);
     scenario.fleet.machines.values_mut().for_each(Machine::power_off);
+    scenario.fleet.home.power_off();
     scenario.fleet.machines.values_mut().for_each(Machine::power_on);
+    scenario.fleet.home.power_on();
     scenario.settle();
     scenario.excuse_cron_job();
     scenario.app.check_clones(&scenario.fleet);

@@ -29,6 +29,7 @@ pub(super) fn upgrade(fleet: &Fleet) -> Expected {
             assert_eq!(size, new_size, "{unit} on {name} still runs the old program");
         }
     }
+    assert_eq!(fleet.home.shell().run(&format!("stat -c %s {PROGRAM}")), new_size, "the node behind NAT was skipped");
     Disruption::None.with_event("leader", "server ")
 }
 

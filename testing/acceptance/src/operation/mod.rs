@@ -12,7 +12,7 @@ use rand::{Rng as _, SeedableRng as _};
 use crate::Scenario;
 use crate::fleet::Fleet;
 
-/// Something that an operator does, or a fault and its repair. Afterwards there are three machines again.
+/// Something that an operator does, or a fault and its repair. Afterwards there are three servers again.
 #[derive(Debug, Clone, Copy)]
 pub enum Operation {
     /// Pushes a release.

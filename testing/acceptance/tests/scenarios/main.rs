@@ -1,6 +1,8 @@
 //! The scenarios of the acceptance suite, and tests of its machines.
 
+mod compose;
 mod conditions;
+mod network;
 mod nixos;
 mod vps;
 
@@ -46,7 +48,7 @@ fn containers_run_inside_a_machine() {
     let machine = Machine::new(&Network::new(), "one");
     let shell = machine.shell();
     shell.run("tar -C /bin -c busybox | podman import - busybox");
-    let links = shell.run("systemd-run --pipe podman run --rm --pids-limit -1 busybox /busybox ip link");
+    let links = shell.run("systemd-run --pipe podman run --rm busybox /busybox ip link");
     assert!(links.contains("eth0"), "{links}");
 
     shell.run(
