@@ -4,6 +4,7 @@
 mod adopt;
 mod container;
 mod microvm;
+mod network;
 mod node;
 mod podman;
 
@@ -22,6 +23,11 @@ pub(crate) enum DriverBenchmark {
     /// An agent that restarts over 200 replicas, 50 of them containers and 10 microVMs: goal all taken over in 1 s, and
     /// none restarted. Needs `podman`, QEMU, `apt-get` and a static BusyBox
     Adopt(adopt::AdoptArguments),
+    /// Throughput and latency between containers on installed machines: goal 90 % of the throughput of a hand-configured bridge and
+    /// WireGuard tunnel. Needs root, iperf3 and the programs of the acceptance suite
+    Network(network::NetworkArguments),
+    /// Starts of a container with its own address on an installed machine, compared with another build: goal at most 100 ms slower
+    NetworkStart(network::StartArguments),
 }
 
 /// Runs a benchmark, and prints its report.
@@ -29,6 +35,8 @@ pub(crate) fn run(common: &Common, benchmark: &DriverBenchmark) -> Result<(), Fa
     match benchmark {
         DriverBenchmark::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
         DriverBenchmark::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
+        DriverBenchmark::Network(arguments) => print(common, &network::measure(common, arguments)?),
+        DriverBenchmark::NetworkStart(arguments) => print(common, &network::measure_start(common, arguments)?),
         DriverBenchmark::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
     }
 }

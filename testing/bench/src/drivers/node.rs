@@ -86,7 +86,7 @@ impl Node {
 
 /// The records that the agent keeps of a replica. All times count from 1970.
 pub(super) struct ReplicaFiles {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
 }
 
 impl ReplicaFiles {
@@ -118,10 +118,18 @@ impl ReplicaFiles {
 
     /// Kills the process `pid` and waits for the next run. Returns the times of the decision and of readiness.
     pub(super) fn restart(&self, pid: u32) -> Result<(Duration, Duration), Failure> {
+        self.restart_by(|| kill(pid))
+    }
+
+    /// Like [`Self::restart`], with another way to end the current run.
+    pub(super) fn restart_by(
+        &self,
+        end: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(Duration, Duration), Failure> {
         // The work of the start before must not count.
         sleep(Duration::from_millis(500));
         let before = self.decided();
-        kill(pid)?;
+        end()?;
         wait_for("the replica's next run", Duration::from_millis(20), || {
             let decided = self.decided().filter(|decided| Some(*decided) != before)?;
             Some((decided, self.ready().filter(|ready| *ready > decided)?))
