@@ -1,5 +1,5 @@
 # The module that makes a NixOS system the guest of a microvm(). docs/drivers.md describes what a guest gets from its node.
-{ hasStoreDisk }:
+{ hasStoreDisk, isPersistent }:
 {
   config,
   lib,
@@ -48,11 +48,21 @@ in
   documentation.enable = lib.mkDefault false;
   nix.enable = lib.mkDefault false;
 
-  fileSystems."/" = {
-    device = "tmpfs";
-    fsType = "tmpfs";
-    options = [ "mode=0755" ];
-  };
+  fileSystems."/" =
+    if isPersistent then
+      {
+        # The node formats this disk, and enlarges it with its volume.
+        device = if hasStoreDisk then "/dev/vdb" else "/dev/vda";
+        fsType = "ext4";
+        autoResize = true;
+        options = [ "discard" ];
+      }
+    else
+      {
+        device = "tmpfs";
+        fsType = "tmpfs";
+        options = [ "mode=0755" ];
+      };
   fileSystems."/nix/store" = {
     device = if hasStoreDisk then "/dev/vda" else "store";
     fsType = if hasStoreDisk then "squashfs" else "9p";

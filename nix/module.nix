@@ -112,6 +112,8 @@ let
         token = lib.mapNullable (_: "@${serverToken}") cfg.server.joinTokenFile;
       }
       {
+        # For the backups of the control plane.
+        path = with pkgs; [ openssh restic ];
         serviceConfig = {
           User = "icefield-server";
           # Only root may be able to read the token, and it may be gone.
@@ -187,7 +189,7 @@ let
       {
         path =
           with pkgs;
-          [ config.nix.package conntrack-tools iproute2 nftables slirp4netns util-linux wireguard-tools ]
+          [ config.nix.package conntrack-tools iproute2 nftables openssh restic slirp4netns util-linux wireguard-tools ]
           # Every NixOS kernel has WireGuard, but a container has the kernel of its host.
           ++ lib.optional config.boot.isContainer wireguard-go
           ++ containerTools

@@ -199,3 +199,22 @@ fn endpoint_updates_continue_after_a_leader_change() {
     until(dns, "web.icefield", Rtype::A, |found| found.len() == 2);
     cluster.stop();
 }
+
+#[test]
+fn a_name_follows_the_active_replica() {
+    let environment = TestEnvironment::new();
+    let check = r#"active = command(["grep", "-q", "$ICEFIELD_NODE", "primary"], interval = "50ms"), ports ="#;
+    let file = environment.write("icefield.star", &SERVICES.replace("ports =", check));
+    environment.write("primary", "a");
+    let cluster = DevCluster::start(&environment, &file, None);
+    let nodes = nodes(&cluster);
+    for (primary, address) in ["a", "b", "c"].into_iter().zip(&nodes) {
+        environment.write("primary", primary);
+        until(nodes[0], "web.icefield", Rtype::A, |found| *found == BTreeSet::from([address.ip().to_string()]));
+        assert_eq!(cluster.status()["services"][0]["healthy"], 3);
+    }
+    environment.write("primary", "");
+    until(nodes[0], "web.icefield", Rtype::A, BTreeSet::is_empty);
+    let conditions = cluster.status()["conditions"].to_string();
+    assert!(conditions.contains("web has standbys, but no active replica"), "{conditions}");
+}

@@ -154,8 +154,14 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
         let path = path.replace("{stack}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
         let (status, body) = fetch(&http, &format!("{}{path}", cluster.url("s1")), Some(&token));
+        let expected = match operation.id {
+            // This cluster has no backup target.
+            "cluster-backups" => 404,
+            "task-credentials" => 403,
+            _ => 200,
+        };
         assert!(
-            status == 200
+            status == expected
                 || operation.access == icefield_api::Access::Server
                 || ["node-", "detect-nat", "base-", "package", "closure", "replica-", "forecast"]
                     .iter()
@@ -244,9 +250,10 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     // No file, response or command line contains any of the values.
     let key = cluster.environment.path("elsewhere.key");
     let refused = cluster.environment.ok(["cluster", "backup", cluster.environment.path("alone").to_str().unwrap()]);
-    assert!(refused.contains("--key-out"), "{refused}");
+    assert!(refused.contains("cluster recovery-key"), "{refused}");
     let backup = cluster.environment.path("backup");
-    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap(), "--key-out", key.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "recovery-key", key.to_str().unwrap()]);
     for target in ["nix", "systemd"] {
         let out = cluster.environment.path(target);
         let outcome = cluster.environment.run(["compile", &file, "--target", target, "--out", out.to_str().unwrap()]);
@@ -376,4 +383,33 @@ fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     wait_for("the servers", || set(&cluster, &["another"], FIRST).code == Some(0));
     let list = cluster.environment.json(["secret", "list", "--json"]);
     assert_eq!(list["secrets"].as_array().map(Vec::len), Some(2), "{list}");
+}
+
+#[test]
+fn a_generated_secret_is_created_once_for_each_environment() {
+    const SERVICE: &str = r#"
+service("db", cpu = "10m", memory = "16MiB", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "100ms"),
+    env = {"PASSWORD": secret("password", generate = True), "CHOSEN": secret("chosen", generate = True)})
+"#;
+    let cluster = cluster();
+    let environment = &cluster.environment;
+    let variable =
+        |replica: &str, name: &str| environment.ok(["exec", replica, "--", "printenv", name]).trim().to_owned();
+    let fleet = format!("cluster(\"shop\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\"){SERVICE}");
+    environment.write("icefield.star", &fleet);
+    assert!(environment.run(["plan", "icefield.star"]).stdout.contains("+ service db"));
+    assert_eq!(environment.json(["secret", "list", "--json"])["secrets"], Value::Array(Vec::new()));
+
+    assert_eq!(set(&cluster, &["chosen"], FIRST).code, Some(0));
+    environment.ok(["apply", "icefield.star", "--yes"]);
+    let password = variable("db/0", "PASSWORD");
+    assert!(password.len() == 32 && password.bytes().all(|byte| byte.is_ascii_hexdigit()), "{password}");
+    assert_eq!(variable("db/0", "CHOSEN"), FIRST);
+    environment.write("icefield.star", &fleet.replace("1000", "1001"));
+    environment.ok(["apply", "icefield.star", "--yes"]);
+    assert_eq!(variable("db/0", "PASSWORD"), password);
+
+    environment.write("team.star", SERVICE);
+    environment.ok(["apply", "-s", "shop@staging", "team.star", "--yes"]);
+    assert_ne!(variable("shop-staging/db/0", "PASSWORD"), password);
 }

@@ -387,13 +387,8 @@ fn a_restored_cluster_keeps_its_machines_and_users() {
     cluster.join(&["n1"]);
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("backup.key");
-    cluster.environment.ok([
-        "cluster".as_ref(),
-        "backup".as_ref(),
-        backup.as_os_str(),
-        "--key-out".as_ref(),
-        key.as_os_str(),
-    ]);
+    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str()]);
+    cluster.environment.ok(["cluster".as_ref(), "recovery-key".as_ref(), key.as_os_str()]);
     assert_eq!((mode(&backup), mode(&key)), (0o600, 0o600));
     cluster.kill("n1");
     cluster.kill("s1");

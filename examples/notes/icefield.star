@@ -5,11 +5,11 @@ cluster("notes")
 for name in ["one", "two", "three"]:
     node(name, cpu = 2, memory = "2GiB")
 
-# The volume pins the database to its node.
+# The volume pins the database to its node. It is backed up to another one every night.
 service("db",
     run = exec(["sh", "$FILE_DB_SH"]),
     files = [file("db.sh", content = text_file("db.sh")), file("password", content = secret("db-password"))],
-    volumes = {"data": volume()},
+    volumes = {"data": volume(backup = True)},
     ports = {"sql": dynamic()},
     memory = "256MiB",
     health = tcp("sql"),
@@ -39,14 +39,4 @@ service("web",
     update = rolling(deadline = "20s"),
     spread = [spread("node")],
     after = [tables],
-)
-
-# A nightly backup on a different node. It is named after the day of the week, so seven are kept.
-job("dump",
-    run = exec(["sh", "-c", "pg_dump --file \"$VOLUME_DUMPS/$$(date +%a).sql\""]),
-    files = [connection],
-    env = client,
-    volumes = {"dumps": volume()},
-    anti_affinity = ["db"],
-    schedule = cron("0 3 * * *"),
 )

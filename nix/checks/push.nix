@@ -14,7 +14,7 @@ let
     }
   '';
   guest = ((import flake).outputs { nixpkgs = hostPkgs.path; }).nixosConfigurations.guest.extendModules {
-    modules = [ (import ../guest.nix { hasStoreDisk = false; }) ];
+    modules = [ (import ../guest.nix { hasStoreDisk = false; isPersistent = true; }) ];
   };
   file = hostPkgs.writeTextDir "icefield.star" ''
     cluster("test")
@@ -55,6 +55,9 @@ in
         "git -C shop -c user.name=alice -c user.email=alice@example.com commit -m guest",
         "git -C shop push ssh://git@${config.nodes.n1.networking.primaryIPAddress}:7722/shop HEAD:refs/heads/guest",
         "icefield exec shop/guest/0 -- grep hello /etc/greeting",
+        "icefield exec shop/guest/0 -- touch /var/lib/kept",
+        "icefield service restart shop/guest",
     )
+    n1.wait_until_succeeds("icefield exec shop/guest/0 -- test -e /var/lib/kept")
   '';
 }

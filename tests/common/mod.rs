@@ -1,5 +1,6 @@
 //! Helpers that the tests of the binary share: a separate home directory, the command as users type it, and real clusters.
 
+pub(crate) mod capture;
 pub(crate) mod conformance;
 pub(crate) mod git;
 pub(crate) mod log_server;

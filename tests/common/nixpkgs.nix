@@ -1,5 +1,6 @@
 # A flake that plays nixpkgs for tests. Its `nixosSystem` merges modules without checking them, and its guest boots the kernel
-# beside this file, prints its host name and `users.motd`, and says that it is ready. It only parses Icefield's own module.
+# beside this file, prints its host name and `users.motd`, counts its boots on the root disk, and says that it is ready.
+# It only parses Icefield's own module.
 {
   outputs =
     { self }:
@@ -21,8 +22,15 @@
             PATH=/usr/bin:/bin; mkdir $out; cp /bin/busybox $out/sh; ln -s ${./kernel} $out/kernel; ln -s ${./initrd} $out/initrd
             # The tests' store is not at /nix/store, where the guest has it.
             own=/nix/store/''${out##*/}; echo root=store init=$own/init > $out/cmdline
-            printf '#!%s/sh\necho %s; echo icefield: ready; read line' $own \
-              '${last [ "networking" "hostName" ]} ${last [ "users" "motd" ]}' > $out/init
+            echo "#!$own/sh" > $out/init
+            cat >> $out/init <<'END'
+            echo ${last [ "networking" "hostName" ]} ${last [ "users" "motd" ]}
+            mount -t ext4 /dev/vda /mnt && echo >> /mnt/boots &&
+              echo "boot $(wc -l < /mnt/boots): $(nproc) CPUs, $(($(cat /sys/block/vda/size) >> 21))GiB"
+            echo icefield: ready
+            head -c 24 /dev/input/event0 > /dev/null
+            poweroff -f
+            END
             chmod +x $out/init
           '';
         in

@@ -24,6 +24,7 @@ let
   guest = {
     "the drivers of its devices" = inInitrd [ "virtio_mmio" "virtio_pci" "virtio_blk" "virtio_net" ];
     "the file system of its store" = inInitrd [ config.fileSystems."/nix/store".fsType ];
+    "the file system of its root" = config.fileSystems."/".fsType == "tmpfs" || inInitrd [ "ext4" ];
     "the ready signal" = starts "icefield-ready.service";
   };
 

@@ -103,7 +103,7 @@ fn service_modules_evaluate_as_containers() {
 #[ignore = "needs ICEFIELD_NIXPKGS"]
 fn images_and_guests_have_what_they_need_to_boot() {
     let evaluator = Evaluator::new();
-    assert_eq!(evaluator.derivations("cases/machines.star", &[]).len(), 3);
+    assert_eq!(evaluator.derivations("cases/machines.star", &[]).len(), 4);
     for format in Base::IMAGE_FORMATS {
         evaluator.icefield(&[
             "machine",

@@ -1,5 +1,6 @@
 //! The tier `./test platforms`: clouds, Kubernetes and virtual machines.
 
+mod backup_capture;
 mod clouds;
 mod kubernetes;
 mod vms;

@@ -149,7 +149,7 @@ service("worker", run = exec(["sleep", "1000"]), replicas = 2, volumes = MEDIA, 
     assert_eq!(fs::metadata(environment.path("app")).unwrap().uid(), 1_234);
 
     let target = if service(&cluster.status(), "web")["replicas"][0]["node"] == "n1" { "n2" } else { "n1" };
-    assert_has(&environment.ok(["volume", "move", "shared:media", target, "--yes"]), &["web, worker will be down"]);
+    assert_has(&environment.ok(["volume", "move", "shared:media", target, "--yes"]), &["web, worker will be stopped"]);
     cluster.until("the group has moved", |status| {
         all_healthy(status) && service(status, "worker")["replicas"][1]["node"] == target
     });

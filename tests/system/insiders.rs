@@ -171,13 +171,8 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("key");
-    cluster.environment.ok([
-        "cluster".as_ref(),
-        "backup".as_ref(),
-        backup.as_os_str(),
-        "--key-out".as_ref(),
-        key.as_os_str(),
-    ]);
+    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str()]);
+    cluster.environment.ok(["cluster".as_ref(), "recovery-key".as_ref(), key.as_os_str()]);
     // All admin tokens are lost, but a new one can be created on a server's machine.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();
     let data = cluster.data("s1");
@@ -195,7 +190,7 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
         assert_eq!(entries.iter().filter(like).count().min(1), 1, "{actor} {operation} {outcome}: {audit:#}");
     };
     has("user admin", "backup", "done");
-    has("user admin", "backup-key", "done");
+    has("user admin", "recovery-key", "done");
     has("node n1", "node-secrets", "read db version ");
     has("server s1", "admin-token", "done");
     let last = &entries.last().unwrap()["hash"];

@@ -129,7 +129,8 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
     // The log of a restored cluster begins with a snapshot.
     let paths = [cluster.environment.path("backup"), cluster.environment.path("backup.key"), cluster.data("s1")];
     let [backup, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
-    wait_for("a backup", || cluster.environment.run(["cluster", "backup", backup, "--key-out", key]).code == Some(0));
+    wait_for("a backup", || cluster.environment.run(["cluster", "backup", backup]).code == Some(0));
+    cluster.environment.ok(["cluster", "recovery-key", key]);
     cluster.kill("s1");
     fs::remove_dir_all(data).unwrap();
     let address = cluster.address("s1");

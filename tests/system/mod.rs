@@ -2,6 +2,8 @@
 
 mod addon_commands;
 mod autoscaling;
+mod backup_capture;
+mod backups;
 mod bases;
 mod build;
 mod builders;
@@ -14,6 +16,7 @@ mod container_options;
 mod container_tasks;
 mod containers;
 mod denial_of_service;
+mod disaster_recovery;
 mod drivers;
 mod faults;
 mod gateway;

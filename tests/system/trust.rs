@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
+use icefield_api::{RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, join};
 use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair};
-use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
+use icefield_secrets::{CaRecord, RecoveryEnvelope, RecoveryKey};
 use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
 
@@ -53,14 +53,9 @@ fn stolen_ca(cluster: &SecureCluster) -> CertificateAuthority {
     assert!(!text.contains("PRIVATE KEY"), "a backup alone opens nothing");
     let state: Value = serde_json::from_str(text.splitn(3, '\n').last().unwrap()).unwrap();
     let record: CaRecord = serde_json::from_value(state["trust"]["authorities"][0].clone()).unwrap();
-    let login = fs::read(cluster.environment.path("home/cluster.json")).unwrap();
-    let login: Value = serde_json::from_slice(&login).unwrap();
-    let admin = Client::over(http(held(&cluster.data("s1")).bundle, None), [cluster.url("s1")]);
-    let own = ServerKey::generate();
-    let request = BackupKeyRequest { public: own.public().to_string() };
-    let answer = run(admin.with_token(login["token"].as_str().unwrap()).backup_key(&request)).unwrap();
-    let key = ClusterKey::granted(&own, &SealedClusterKey::from_text(&answer.sealed.unwrap())).unwrap();
-    key.unseal_ca(&record).unwrap()
+    let envelope: RecoveryEnvelope = serde_json::from_value(state["secrets"]["key"]["recovery"].clone()).unwrap();
+    let key = RecoveryKey::parse(&cluster.environment.ok(["cluster", "recovery-key"])).unwrap();
+    envelope.cluster_key(&key).unwrap().unseal_ca(&record).unwrap()
 }
 
 #[test]
@@ -224,7 +219,7 @@ fn a_backup_without_its_key_is_restored_with_a_new_ca() {
     let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let backup = cluster.environment.path("backup");
     let reported = cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
-    assert!(reported.contains("--key-out"), "{reported}");
+    assert!(reported.contains("cluster recovery-key"), "{reported}");
     cluster.kill("n1");
     cluster.kill("s1");
 

@@ -163,7 +163,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     let mut shop = Shop::start(&database("db", "volume()"));
     let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
-    // The database takes half a second to shut down, so nothing can be copied before this.
+    // The database takes half a second to shut down, so the copy cannot be complete before this.
     shop.ok(&["volume", "move", "db/0", other, "--yes", "--no-wait"]);
     shop.cluster.kill(other);
     shop.cluster.until("the move is given up", &["volume", "list", "--json"], |list| {
@@ -183,6 +183,24 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     let (node, moved) = shop.home("db");
     assert_eq!(node, other);
     assert!(complete(&moved) >= complete(&directory));
+}
+
+#[test]
+fn a_move_that_fails_before_its_cutover_restarts_nothing() {
+    let shop = Shop::start(&database("db", "volume()"));
+    let (home, directory) = shop.home("db");
+    let other = if home == "n1" { "n2" } else { "n1" };
+    let pid = || replica(&shop.cluster.environment.json(["status", "--json"]), "db")["pid"].clone();
+    let before = pid();
+    let volumes = shop.cluster.data(other).join("volumes");
+    fs::create_dir_all(&volumes).unwrap();
+    fs::write(volumes.join(".incomplete"), "a file in the place of the staging directory").unwrap();
+    assert_eq!(shop.cluster.environment.run(["volume", "move", "db/0", other, "--yes"]).code, Some(1));
+    let events = shop.ok(&["events"]);
+    assert!(events.contains("cannot write a file on the target") && !events.contains("the last changes"), "{events}");
+    let written = complete(&directory);
+    wait_for("new data", || complete(&directory) > written + 50);
+    assert_eq!(pid(), before);
 }
 
 #[test]

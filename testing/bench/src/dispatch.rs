@@ -3,7 +3,7 @@
 use crate::{
     Bench, Benchmark, Failure, abuse, activation, agent_idle, cache, compile, dev_start, dns, drivers, failover, files,
     kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes,
-    replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
+    replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic, volumes,
 };
 
 /// Runs the selected benchmark, and prints its report.
@@ -73,17 +73,16 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Benchmark::Files { nodes, mib, directory } => {
                 print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), directory).await?)
             }
+            Benchmark::VolumeMove(arguments) => print(common, &volumes::moves::measure(common, arguments).await?),
+            Benchmark::Backup(arguments) => print(common, &volumes::backup::measure(common, *arguments).await?),
             Benchmark::Drivers(benchmark) => drivers::run(common, benchmark),
             Benchmark::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             // Its client blocks, so it must not run on a runtime thread.
             Benchmark::KubernetesScheduler(arguments) => {
                 let measure =
                     || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
-                print(
-                    common,
-                    &std::thread::scope(|scope| scope.spawn(measure).join())
-                        .map_err(|_| "the benchmark thread panicked")??,
-                )
+                let joined = std::thread::scope(|scope| scope.spawn(measure).join());
+                print(common, &joined.map_err(|_| "the benchmark thread panicked")??)
             }
             Benchmark::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Benchmark::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),

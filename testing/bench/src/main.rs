@@ -41,6 +41,7 @@ mod statistics;
 mod stop;
 mod time;
 mod traffic;
+mod volumes;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -267,6 +268,10 @@ enum Benchmark {
         #[arg(long, value_name = "DIR", default_value = "/tmp")]
         directory: PathBuf,
     },
+    /// Downtime of a service while its mostly idle volume of 2 GiB moves: goal a fifth of the baseline's
+    VolumeMove(volumes::moves::MoveArguments),
+    /// Backup and restore of a volume of 2 GiB: goal 1.2 times restic alone. Needs restic
+    Backup(volumes::VolumeArguments),
     #[command(flatten)]
     Drivers(drivers::DriverBenchmark),
     /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each

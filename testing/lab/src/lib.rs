@@ -5,6 +5,7 @@
 //! - [`Machine`] is a host that is switched on; a [`Program`] runs on it.
 //! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
 //! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
+//! - [`S3Server`] is an object store, and [`Ceph`] a cluster for block devices.
 //! - [`SmallDisk`] is a file system that a test can fill.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
 //! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
@@ -15,26 +16,32 @@
 //! This crate knows nothing of clusters.
 
 mod busybox;
+mod ceph;
 mod firecracker;
 pub mod gates;
 mod guests;
 mod hosts;
 mod images;
+mod loop_disk;
 mod machine;
 mod ports;
 pub mod require;
 pub mod resolver;
+mod s3;
 mod script;
 mod small_disk;
 pub mod status;
 pub mod time;
 
+pub use ceph::Ceph;
 pub use firecracker::firecracker_main;
 pub use guests::{TestKernel, write_busybox_root};
 pub use hosts::Hosts;
 pub use images::{TestImage, TestRegistry};
+pub use loop_disk::LoopDisk;
 pub use machine::{Machine, Program};
 pub use ports::reserve_port;
+pub use s3::S3Server;
 pub use script::write_script;
 pub use small_disk::SmallDisk;
 

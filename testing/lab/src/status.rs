@@ -62,9 +62,11 @@ pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: Rollou
         rebalance: None,
         hold: None,
         stale: None,
+        backups: Vec::new(),
         declared_by: Default::default(),
         services: vec![service],
         jobs: Vec::new(),
+        cluster_backup: None,
         bases: Vec::new(),
         nodes: Vec::new(),
     }

@@ -144,7 +144,7 @@ impl Agent {
             disk.sync(plan, &mut hub.volumes(), now);
         }
         let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.config));
-        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.config)).unwrap_or_default();
+        let copies = generation.as_ref().map(|generation| disk.copies(&generation.config)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             link: Default::default(),
@@ -169,6 +169,7 @@ impl Agent {
             boot: None,
             directory: None,
             copies,
+            backups: Vec::new(),
             inventory: Some(inventory),
             log_sinks: Vec::new(),
             leaving: false,

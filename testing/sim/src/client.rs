@@ -126,7 +126,7 @@ impl Client {
         };
         let key = KeyId("0".into());
         if state.secrets.key.is_none() {
-            let record = KeyRecord { id: key, granted: BTreeMap::new() };
+            let record = KeyRecord { id: key, granted: BTreeMap::new(), recovery: Default::default() };
             let step = SecretStep::Key {
                 before: None,
                 last: SecretVersion::default(),

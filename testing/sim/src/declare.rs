@@ -113,11 +113,11 @@ impl SpecVariant {
         if let Some(versions) = self.secrets {
             for ((secret, service), version) in SECRETS.iter().zip([1, 3]).zip(versions) {
                 let unit = &mut services[service].1.unit;
-                unit.secret_env.insert("SECRET".into(), name(secret));
+                unit.secret_env.insert("SECRET".into(), icefield_spec::SecretVariable::Plain(name(secret)));
                 // The servers fill in the same versions, so the applied spec equals the proposed one.
                 unit.secrets.insert(name(secret), version);
             }
-            job.unit.secret_env.insert("SECRET".into(), name(SECRETS[0]));
+            job.unit.secret_env.insert("SECRET".into(), icefield_spec::SecretVariable::Plain(name(SECRETS[0])));
             job.unit.secrets.insert(name(SECRETS[0]), versions[0]);
         }
         Spec {

@@ -12,7 +12,7 @@
 //! - `world` puts the parts together: `server`, `agent` on its `machine` with `process`es and a `system`, and `client`,
 //!   on the `network` and on `disk`s. `transport` carries Raft messages.
 //! - `faults` causes the faults, and the `operator` changes the servers meanwhile.
-//! - `volumes` are the data on the machines, and their copies.
+//! - `volumes` are the data on the machines, and their copies; `repositories` have their backups.
 //! - `requester` sends requests to the servers; `known_servers` are the servers that an agent knows.
 //! - `observer` checks the `invariants` every few milliseconds. Each of them has a file.
 //! - `rng` provides all random numbers, and `trace` a hash that tells runs apart.
@@ -35,6 +35,7 @@ mod observer;
 mod operator;
 mod outcome;
 mod process;
+mod repositories;
 mod requester;
 pub mod restores;
 mod rng;

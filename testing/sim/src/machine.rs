@@ -118,8 +118,9 @@ impl Machine {
     /// replica whose secrets are missing has to wait.
     pub(crate) fn apply_generation(&mut self, now: u64) {
         let Some(Generation { config: plan, .. }) = &self.generation else { return };
-        let is_sent =
-            |replica: &ReplicaId| plan.sends.values().any(|send| send.owner.replica().as_ref() == Some(replica));
+        let is_sent = |replica: &ReplicaId| {
+            plan.sends.values().any(|send| send.cutover && send.owner.replica().as_ref() == Some(replica))
+        };
         self.processes.retain(|replica, process| {
             let is_of =
                 |planned: &PlannedReplica| (planned.revision, planned.restart) == (process.revision, process.restart);

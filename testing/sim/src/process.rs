@@ -141,6 +141,7 @@ impl Process {
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
             oom_kills: 0,
             crash_loop: false,
+            active: None,
             oversized_volume: None,
             exit: self.exit,
         }

@@ -3,6 +3,8 @@
 //! The state and the leader's decisions are real. There is no Raft, because a restore replaces it. The operator is careless with
 //! the file, but never gives data up, and resolves conflicts by the commands that `status` suggests.
 
+pub mod volume_backups;
+
 use std::collections::BTreeMap;
 
 use icefield_api::{
@@ -272,6 +274,7 @@ impl Host {
         let Some(Generation { config: plan, .. }) = &self.generation else { return Ok(()) };
         if self.unmounted.is_none() {
             self.disk.sync(plan, shared, now);
+            self.disk.run_backup_tasks(plan, &mut shared.repositories, now);
         }
         self.disk.write(plan, plan.replicas.keys().cloned(), shared)
     }
@@ -300,6 +303,7 @@ impl Host {
                 message: None,
                 oom_kills: 0,
                 crash_loop: false,
+                active: None,
                 oversized_volume: None,
                 exit: None,
             })
@@ -311,6 +315,8 @@ impl Host {
             drivers: vec!["exec".parse().expect("a driver")],
             generation: self.generation.as_ref().map(|generation| generation.number).unwrap_or_default(),
             replicas: self.running().filter_map(report).collect(),
+            copies: plan.map(|plan| self.disk.copies(plan)).unwrap_or_default(),
+            backups: self.disk.backup_reports(),
             inventory: Some(self.disk.inventory(plan)),
             ..Heartbeat::new(Timestamp::EPOCH, "10.0.0.1".parse().expect("an address"), capacity)
         }

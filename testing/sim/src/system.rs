@@ -280,6 +280,7 @@ mod tests {
             teams: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
+            backups: icefield_plan::PlannedBackups::default(),
             recovering: false,
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),

@@ -74,6 +74,18 @@ fn a_database_never_runs_on_older_data_whatever_is_restored_or_applied() {
     }
 }
 
+fn assert_volumes_are_restored_exactly(seeds: Range<u64>) {
+    let faults: BTreeSet<_> = seeds.flat_map(|seed| restores::volume_backups::run(seed).unwrap()).collect();
+    for fault in ["restore", "restore elsewhere", "cancelled", "move", "power cut", "partition", "new leader"] {
+        assert!(faults.contains(fault), "no seed had this fault: {fault}");
+    }
+}
+
+#[test]
+fn a_replica_has_all_its_writes_or_exactly_a_restored_snapshot() {
+    assert_volumes_are_restored_exactly(0..12);
+}
+
 /// These run hundreds of seeds each, so they are built with optimisation.
 mod platforms {
     use super::*;
@@ -81,6 +93,11 @@ mod platforms {
     #[test]
     fn data_survives_five_thousand_seeds_of_restores() {
         assert_data_survives_restores(0..5_000);
+    }
+
+    #[test]
+    fn a_thousand_seeds_restore_volumes_exactly() {
+        assert_volumes_are_restored_exactly(0..1_000);
     }
 
     #[test]

@@ -13,12 +13,12 @@ use icefield_lab::Hosts;
 use super::image::Image;
 use super::run;
 
-/// The timeout for operations on an emulated machine, such as booting.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The timeout for operations on an emulated machine, such as booting a nested one.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The emulator of a small machine. KVM would be ten times faster, but can hang where it does not work.
 const EMULATOR: [&str; 10] =
-    ["qemu-system-x86_64", "-accel", "tcg", "-smp", "1", "-m", "512", "-nodefaults", "-display", "none"];
+    ["qemu-system-x86_64", "-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none"];
 
 /// A virtual machine with a disk and an address of its own. It loses its power when this value is dropped.
 pub(crate) struct Guest {

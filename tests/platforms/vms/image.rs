@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::{debian, run};
 
-/// The packages besides the essential ones. All tests have the same, because installing them takes minutes.
+/// The packages besides the essential ones. Most tests have the same, because installing them takes minutes.
 const PACKAGES: &str =
     "kmod,systemd-sysv,udev,podman,crun,netavark,nftables,conntrack,wireguard-tools,slirp4netns,uidmap,catatonit";
 
@@ -72,9 +72,14 @@ rm -r root
 impl Image {
     /// Creates the image in an empty directory.
     pub(crate) fn create(directory: &Path) -> Self {
+        Self::with_packages(directory, PACKAGES)
+    }
+
+    /// Like [`create`](Self::create), with other packages, separated by commas.
+    pub(crate) fn with_packages(directory: &Path, packages: &str) -> Self {
         let mut make = Command::new("sh");
         make.args(["-ec", MAKE]).current_dir(directory).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
-        make.env("DEBIAN", debian::installed(PACKAGES));
+        make.env("DEBIAN", debian::installed(packages));
         run(make.env("KERNEL", debian::extracted("linux-image-cloud-amd64")));
         Self { kernel: directory.join("kernel"), disk: directory.join("disk") }
     }

@@ -7,6 +7,7 @@ use std::process::Command;
 use icefield_lab::{Hosts, TestImage, TestKernel, TestRegistry, write_busybox_root, write_script};
 use serde_json::Value;
 
+use crate::common::capture::{check_consistency, deploy};
 use crate::common::conformance::{COMMAND, Node, Subject, conform};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, kill, replicas};
@@ -59,6 +60,14 @@ fn node_on_own_host(number: u8) -> (Node, Hosts) {
     let mut node = node(number);
     node.set_address(Hosts::address(1).to_string());
     (node, hosts)
+}
+
+#[test]
+fn the_disks_of_a_vm_are_captured_at_one_instant() {
+    let (mut node, _hosts) = node_on_own_host(212);
+    node.join(&[]);
+    deploy(&node, r#"counter(container(archive("image.tar"), SCRIPT, isolation = "vm"), writes(then = "sync"))"#);
+    check_consistency(&node);
 }
 
 #[test]

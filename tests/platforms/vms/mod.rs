@@ -18,6 +18,7 @@ mod microvms;
 mod push;
 mod reboot;
 mod root_images;
+mod storage;
 
 use std::process::Command;
 

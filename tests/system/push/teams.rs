@@ -57,7 +57,8 @@ fn teams_are_isolated_from_each_other() {
     let (vera, _) = user(&cluster, "vera", &["--role", "viewer"], port);
     bert.commit(&[("icefield.star", &declaring("of-bert"))]);
     bert.push("shop-eu", "main");
-    let with_secret = declaring("$$KEY").replace("cpu =", "env = {\"KEY\": secret(\"key\")}, cpu =");
+    let variables = r#"env = {"KEY": secret("key"), "PASSWORD": secret("password", generate = True)}, cpu ="#;
+    let with_secret = declaring("$$KEY").replace("cpu =", variables);
     anna.commit(&[("icefield.star", &with_secret)]);
     let value = cluster.environment.write("value", "for-staging").display().to_string();
     let set =

@@ -1,5 +1,6 @@
 //! Attacks by the deployer of the namespace `shop` on the namespace `bank`, on a node, and on the server.
 
+mod backups;
 mod exhaustion;
 mod fuzz;
 mod network;

@@ -12,7 +12,7 @@ use crate::common::secure::wait_for;
 use crate::common::{Outcome, assert_has, get, output};
 
 /// Starts a strict mesh in which `bank/db` serves the canary on TCP port 8200. `kind` is `program` or `boxed`.
-fn with_victim(kind: &str) -> Fleet {
+pub(super) fn with_victim(kind: &str) -> Fleet {
     let fleet = Fleet::start("mesh()");
     let script = format!("echo {CANARY} > index.html; busybox httpd -f -p 8200");
     fleet.apply("bank", &format!(r#"{kind}("db", "{script}", ports = {{"http": "8200/tcp"}}, health = tcp("http"))"#));

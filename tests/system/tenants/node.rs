@@ -164,6 +164,26 @@ fn taints_network_volumes_and_privileges_need_a_grant() {
 }
 
 #[test]
+fn a_team_reaches_only_its_own_images_in_the_vm_pool() {
+    let fleet = Fleet::start(r#"push(vm_pool = "vms", vm_pool_quota = "3GiB")"#);
+    let service =
+        |name: &str, image: &str| format!("program({name:?}, replicas = 0, volumes = {{'data': rbd({image})}})\n");
+    for image in [
+        "'vms', 'bank.a', size = '1GiB'",
+        "'vms', 'shop-x.a', size = '1GiB'",
+        "'vms', 'shop.a.b', size = '1GiB'",
+        "'data', 'shop.a', size = '1GiB'",
+        "'vms', 'shop.a', size = '1GiB', filesystem = 'xfs'",
+        "'vms', 'shop.a'",
+    ] {
+        fleet.assert_rejected(&service("a", image), "namespace(volumes");
+    }
+    let first = service("a", "'vms', 'shop.a', size = '2GiB'");
+    fleet.submit(&first);
+    fleet.assert_rejected(&(first + &service("b", "'vms', 'shop.b', size = '2GiB'")), "4GiB of Ceph images");
+}
+
+#[test]
 fn a_rollback_does_not_restore_a_revoked_grant() {
     let fleet = Fleet::start_after(r#"namespace("shop", privileged = True)"#, r#"set -- "$@" --allow-user root"#);
     fleet.apply("shop", r#"program("web", user = "root")"#);

@@ -58,6 +58,8 @@ impl Compiler<'_> {
             rules: _,
             after: _,
             named_volume: _,
+            generated_secrets: _,
+            backups: _,
             metrics: _,
             deadline: _,
             deadline_from: _,
@@ -177,7 +179,19 @@ impl Compiler<'_> {
     }
 
     fn job(&mut self, name: &ServiceName, job: &Job, template: PodTemplateSpec) -> Object {
-        let Job { schedule, retries, backoff, deadline, after, namespace: _, priority: _, unit: _, rules: _ } = job;
+        let Job {
+            schedule,
+            retries,
+            backoff,
+            deadline,
+            after,
+            namespace: _,
+            priority: _,
+            unit: _,
+            rules: _,
+            generated_secrets: _,
+            backups: _,
+        } = job;
         self.findings.differ([
             (*backoff != Job::default_backoff(), "backoff", "the initial backoff is ten seconds"),
             (schedule.is_some() && !after.is_empty(), "after", "scheduled runs ignore dependencies"),

@@ -115,7 +115,11 @@ impl Compiler<'_> {
             variables.values.insert(name.into(), format!("$({name})"));
         }
         variables.add_declared(unit);
-        for (name, secret) in &unit.secret_env {
+        for (name, value) in &unit.secret_env {
+            let icefield_spec::SecretVariable::Plain(secret) = value else {
+                self.findings.reject("format_secret()", "store the whole value in a secret");
+                continue;
+            };
             self.need_secret(workload.name, secret, SecretKind::Value);
             let selector =
                 core::SecretKeySelector { name: secret.to_string(), key: keys::SECRET_VALUE.into(), optional: None };
@@ -212,6 +216,7 @@ impl Compiler<'_> {
             used_ports: _,
             health: _,
             liveness: _,
+            active: _,
             public: _,
             singleton: _,
             once: _,

@@ -10,6 +10,9 @@ use super::{Compiler, int, non_empty, seconds};
 
 impl Compiler<'_> {
     pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodBuilder) {
+        if unit.active.is_some() {
+            self.findings.reject("active", "standbys would get traffic");
+        }
         pod.container.readiness_probe = unit.health.as_ref().map(|check| self.probe("health", check, unit, variables));
         let Some(liveness) = &unit.liveness else { return };
         let probe = self.probe("liveness", liveness, unit, variables);

@@ -310,6 +310,9 @@ impl JobWriter<'_> {
             group.networks.push(network);
             group.shutdown_delay = nanos(unit.drain);
         }
+        if unit.active.is_some() {
+            self.findings.reject("active", "standbys would get traffic");
+        }
         let is_command = unit.health.iter().chain(&unit.liveness).any(|check| check.probe.port().is_none());
         self.findings.differ([(is_command, "command()", "without Consul, a running process is healthy")]);
     }

@@ -200,7 +200,11 @@ impl JobWriter<'_> {
         }
         variables.values.extend(late.keys().map(|name| (name.clone(), format!("${{{name}}}"))));
         variables.add_declared(unit);
-        for (name, secret) in &unit.secret_env {
+        for (name, value) in &unit.secret_env {
+            let icefield_spec::SecretVariable::Plain(secret) = value else {
+                self.findings.reject("format_secret()", "store the whole value in a secret");
+                continue;
+            };
             late.insert(name.clone(), self.secret(workload, secret, " | toJSON"));
             variables.values.insert(name.clone(), format!("${{{name}}}"));
         }

@@ -1,11 +1,23 @@
 use icefield_command::CommandError;
 use icefield_spec::{Run, Spec, Unit};
 
-/// Removes the services and jobs whose runtime is not installed from `spec`. Returns a message for each.
+/// Removes the backup policies from `spec`, and the services and jobs whose runtime is not installed. Returns messages that say so.
 ///
 /// # Errors
 /// Nothing would be left, or the others need them.
 pub fn skip_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String>, CommandError> {
+    let mut lines = skip_without_runtime(spec, drivers)?;
+    // The file's targets hold the backups of production, and test data must not get there.
+    if spec.has_backups() {
+        spec.backup = None;
+        spec.services.values_mut().for_each(|service| service.backups.clear());
+        spec.jobs.values_mut().for_each(|job| job.backups.clear());
+        lines.push("backups are skipped in a development cluster".to_owned());
+    }
+    Ok(lines)
+}
+
+fn skip_without_runtime(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String>, CommandError> {
     let lacks = |unit: &Unit| {
         let nix = unit.run.closures().map(|_| "nix");
         std::iter::once(unit.run.driver())
@@ -31,4 +43,25 @@ pub fn skip_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String
     let lines = missing.iter().map(|(name, needs)| format!("{name} is skipped: it needs {needs}")).collect();
     *spec = rest;
     Ok(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_development_cluster_never_gets_the_backup_targets() {
+        let policy = serde_json::json!({"target": {"kind": "directory", "path": "/mnt/backups"}});
+        let workload = serde_json::json!({
+            "unit": {"run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "64MiB", "volumes": {"data": {}}},
+            "backups": {"data": policy},
+        });
+        let spec = serde_json::json!({"schema": 1, "cluster": "c", "backup": policy, "services": {"a": workload}, "jobs": {"b": workload}});
+        let mut spec: Spec = serde_json::from_value(spec).unwrap();
+        assert_eq!(
+            skip_unrunnable(&mut spec, &["exec".into()]).unwrap(),
+            ["backups are skipped in a development cluster"]
+        );
+        assert!(spec.units().count() == 2 && !spec.canonical_json().contains("/mnt/backups"));
+    }
 }

@@ -55,8 +55,10 @@ impl DevSecrets {
 
     /// Gives a random value to each secret that `spec` names and the cluster does not have, and returns their names.
     pub async fn generate_missing(&self, client: &Client, spec: &Spec) -> Result<Vec<String>, CommandError> {
-        let there: BTreeSet<Id> =
+        let mut there: BTreeSet<Id> =
             client.secrets().await?.secrets.into_iter().map(|secret| (secret.namespace, secret.name)).collect();
+        // The apply creates these.
+        there.extend(spec.generated_secrets().map(|(_, namespace, name)| (namespace.cloned(), name.clone())));
         let services = spec.services.values().map(|service| (&service.namespace, &service.unit));
         let jobs = spec.jobs.values().map(|job| (&job.namespace, &job.unit));
         let of_units = services.chain(jobs).map(|(namespace, unit)| (namespace, unit.secret_names()));

@@ -6,9 +6,12 @@ use clap::Command;
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
     ("Inspect and debug", &["status", "logs", "events", "explain", "top", "dashboard", "exec", "cp", "port-forward"]),
-    ("Manage", &["service", "job", "secret", "volume", "stack", "gitops", "node", "machine", "cluster", "auth"]),
+    (
+        "Manage",
+        &["service", "job", "secret", "volume", "backup", "stack", "gitops", "node", "machine", "cluster", "auth"],
+    ),
     ("Setup", &["login", "install", "server", "agent", "cache", "git"]),
-    ("Tools", &["docs", "import", "build", "lock", "compile", "completions", "lsp"]),
+    ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];
 

@@ -2,6 +2,7 @@
 
 use std::path::{Component, Path};
 
+use icefield_lang::{LIBRARY_PREFIX, library_file};
 use starlark::docs::DocModule;
 use starlark_lsp::server::{LspContext, LspEvalResult, LspUri, StringLiteralResult};
 
@@ -19,6 +20,9 @@ impl LspContext for Context<'_> {
     }
 
     fn resolve_load(&self, path: &str, current_file: &LspUri, _: Option<&Path>) -> Result<LspUri, String> {
+        if let Some(name) = path.strip_prefix(LIBRARY_PREFIX) {
+            return Ok(LspUri::Starlark(Path::new("/").join(name)));
+        }
         // Symbolic links stay unresolved, so that the path matches that of the editor's buffer.
         let mut resolved = current_file.path().to_owned();
         resolved.pop();
@@ -50,6 +54,9 @@ impl LspContext for Context<'_> {
     }
 
     fn get_load_contents(&self, uri: &LspUri) -> Result<Option<String>, String> {
+        if let LspUri::Starlark(path) = uri {
+            return Ok(path.file_name().and_then(|name| library_file(name.to_str()?)).map(str::to_owned));
+        }
         Ok(match self.documents.get(uri.path()) {
             Some(document) => Some(document.text.to_string()),
             None => read_file(uri.path()),

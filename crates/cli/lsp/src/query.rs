@@ -128,6 +128,7 @@ mod tests {
             ("count = 1\nservice(\"web\", replicas = |", "count"),
             ("count = 1\nif cou|", "count"),
             ("load(\"../lib.star\", \"web\")\nweb(|", "size"),
+            ("load(\"@icefield/postgres.star\", \"postgres\")\npostgres(|", "settings"),
         ] {
             let items = query(Completion::METHOD, text);
             assert!(items.as_array().expect(text).iter().any(|item| item["label"] == label), "{text}");

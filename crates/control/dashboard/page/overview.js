@@ -1,6 +1,7 @@
 // The overview page: health, capacity and recent changes.
 
 import { live, watch } from "./api.js";
+import { backups } from "./backups.js";
 import { history } from "./chart.js";
 import { alertPill, bar, card, fill, h, nodeLink, pill, serviceLink, table, tiles } from "./dom.js";
 import { fleet } from "./fleet.js";
@@ -108,5 +109,5 @@ export function overviewPage(signal) {
     filter.hidden = live.services.size <= 12;
     listServices();
   });
-  return [head, numbers, fleet(signal), card("Services", filter, services), history(signal, {}, (event) => event.kind !== "placement")];
+  return [head, numbers, fleet(signal), card("Services", filter, services), backups(signal), history(signal, {}, (event) => event.kind !== "placement")];
 }

@@ -1,6 +1,7 @@
 // The page of a service.
 
 import { call, live, repeat, servicePath, watch } from "./api.js";
+import { backups } from "./backups.js";
 import { history } from "./chart.js";
 import { card, fill, h, nodeLink, pill, table, tiles } from "./dom.js";
 import { explanation } from "./explain.js";
@@ -80,6 +81,6 @@ export function servicePage(signal, name) {
   const concerns = ({ subject }) => subject === `service ${name}` || subject.replace(/\/\d+$/, "") === name;
   return [
     head, stats, release, logs(signal, name, () => detail?.status.replicas ?? []), history(signal, { service: name }, concerns),
-    objectives, card("Replicas", null, replicas, why),
+    objectives, card("Replicas", null, replicas, why), backups(signal, name),
   ];
 }

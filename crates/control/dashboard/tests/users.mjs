@@ -77,7 +77,8 @@ assert.match(audit, /sso-anna-.*logged in as deployer[^]*sso-anna-.*rollout/);
 assert.ok(!page.problems.some((problem) => !problem.startsWith("Failed to load")), page.problems.join("\n"));
 
 // A tenant's pages show its own services only, and request nothing that is forbidden.
-writeFileSync("shop.star", `service("cart", run = exec(["sh", "-c", "echo open; exec sleep 999"]), require = {"node": "n1"}, cpu = "100m")`);
+writeFileSync("shop.star", `service("cart", run = exec(["sh", "-c", "echo open; exec sleep 999"]), require = {"node": "n1"}, cpu = "100m",
+    volumes = {"data": volume()})`);
 await icefield("apply", "-s", "shop", "shop.star", "--yes", "--no-wait");
 await page.getByRole("button", { name: "Log out" }).click();
 await logInAs("bert");
@@ -86,6 +87,7 @@ page.problems.length = 0;
 for (const path of ["", "service/shop/cart", "node/n1", "activity"]) {
   await page.goto(`${server}/#/${path}`);
   await sees(page, "shop/cart");
+  if (["", "service/shop/cart"].includes(path)) await sees(card(page, "Backups"), "No backups are declared.");
   await inspect(page);
   assert.doesNotMatch(await page.locator("main").innerText(), /\bweb\b|alert\(/, path);
 }

@@ -70,9 +70,13 @@ impl Group {
     /// Encodes the state as a backup, including everything committed before the call. Only the leader can do this.
     pub async fn backup(&self) -> Result<Bytes, ProposeError> {
         let state = self.current_state().await?;
-        let position = Position { commands: state.version.get(), ..Position::default() };
-        snapshot::encode(&position, &state).map_err(|error| ProposeError::Stopped(error.to_string()))
+        encode_backup(&state).map_err(|error| ProposeError::Stopped(error.to_string()))
     }
+}
+
+/// Encodes a state in the form that [`restore`] takes.
+pub fn encode_backup(state: &State) -> io::Result<Bytes> {
+    snapshot::encode(&Position { commands: state.version.get(), ..Position::default() }, state)
 }
 
 /// Creates the directory of a new group from a backup. `me` is the group's only server. `group` is the new group's name,

@@ -60,7 +60,9 @@ mod types;
 mod upgrade_tests;
 mod voters;
 
-pub use backup::{DirectoryContents, RestoreError, Restored, new_group, read_directory, recover, restore};
+pub use backup::{
+    DirectoryContents, RestoreError, Restored, encode_backup, new_group, read_directory, recover, restore,
+};
 pub use blocking::blocking;
 pub use directory::{check_format, is_used, mark_removed, was_removed};
 pub use directory_error::DirectoryError;

@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use super::{PublicKey, SealedClusterKey, ServerKey, VaultError, decode, encode, random};
 
-/// The random ID of a cluster key. It is not part of the key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// The ID of a key. It reveals nothing about the key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyId(pub String);
 
@@ -46,6 +46,10 @@ impl fmt::Debug for ClusterKey {
 impl ClusterKey {
     const LENGTH: usize = 32;
 
+    pub(super) const fn new(id: KeyId, bytes: Zeroizing<[u8; Self::LENGTH]>) -> Self {
+        Self { id, bytes }
+    }
+
     /// Generates a new key.
     ///
     /// # Errors
@@ -61,7 +65,7 @@ impl ClusterKey {
         &self.id
     }
 
-    /// Returns the key in the form that `icefield cluster restore` takes. It is never shown or sent unsealed.
+    /// Returns the key with its ID. It is never shown or sent unsealed.
     pub(super) fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(format!("{}.{}", self.id, encode(&*self.bytes)))
     }
@@ -105,7 +109,7 @@ impl ClusterKey {
     /// # Errors
     /// It was sealed with another key or under another name, or is corrupt.
     pub fn open(&self, of: &str, sealed: &Sealed) -> Result<SecretValue, VaultError> {
-        let data_key = self.unwrap(of, sealed)?;
+        let data_key = self.unwrap(of, &sealed.data_key)?;
         let value = decode(&sealed.value)?;
         Ok(open(&data_key, [0; NONCE_LEN], of, value.to_vec())?.to_vec().into())
     }
@@ -115,7 +119,7 @@ impl ClusterKey {
     /// # Errors
     /// The same as for [`Self::open`].
     pub fn rewrap(&self, of: &str, sealed: &Sealed, next: &Self) -> Result<Sealed, VaultError> {
-        let data_key = self.unwrap(of, sealed)?;
+        let data_key = self.unwrap(of, &sealed.data_key)?;
         Ok(Sealed { key: next.id.clone(), data_key: next.wrap(of, &data_key)?, value: sealed.value.clone() })
     }
 
@@ -124,14 +128,14 @@ impl ClusterKey {
         Zeroizing::new(blake3::derive_key("icefield 2026 fingerprints of requests with secrets", &*self.bytes))
     }
 
-    fn wrap(&self, of: &str, data_key: &[u8]) -> Result<String, VaultError> {
+    pub(super) fn wrap(&self, of: &str, data_key: &[u8]) -> Result<String, VaultError> {
         let nonce = *random::<NONCE_LEN>()?;
         let wrapped = seal(&*self.bytes, nonce, of, data_key)?;
         Ok(encode(&[&nonce[..], &wrapped].concat()))
     }
 
-    fn unwrap(&self, of: &str, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-        let whole = decode(&sealed.data_key)?;
+    pub(super) fn unwrap(&self, of: &str, wrapped: &str) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+        let whole = decode(wrapped)?;
         let (nonce, wrapped) = whole.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Corrupt)?;
         open(&*self.bytes, *nonce, of, wrapped.to_vec())
     }

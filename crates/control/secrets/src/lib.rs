@@ -16,7 +16,7 @@
 //!
 //! - `cluster_key` seals and opens values, and `authority` the private keys of CAs.
 //! - `server_key` seals the cluster key for one server.
-//! - `recovery` is the cluster key in the form that is kept beside a backup.
+//! - `recovery` is the key that opens backups: it wraps the cluster key, and derives the passwords of repositories.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
@@ -28,7 +28,7 @@ mod server_key;
 
 pub use ca_record::CaRecord;
 pub use cluster_key::{ClusterKey, KeyId, Sealed};
-pub use recovery::{RecoveryError, RecoveryKey};
+pub use recovery::{RecoveryEnvelope, RecoveryError, RecoveryKey};
 pub use server_key::{PublicKey, SealedClusterKey, ServerKey};
 
 use zeroize::Zeroizing;
@@ -48,6 +48,14 @@ pub enum VaultError {
     /// The system RNG failed.
     #[error("the system random number generator failed")]
     NoRandomness,
+}
+
+/// Generates the value of a secret: 128 random bits as 32 hexadecimal digits, which need no escaping in URLs, shells or SQL.
+///
+/// # Errors
+/// The system RNG failed.
+pub fn generate_value() -> Result<icefield_api::SecretValue, VaultError> {
+    Ok(data_encoding::HEXLOWER.encode(&*random::<16>()?).into_bytes().into())
 }
 
 fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, VaultError> {

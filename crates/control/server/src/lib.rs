@@ -13,7 +13,7 @@
 //! - [`members`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
 //! - `secrets` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
-//! - [`restore`] makes a new cluster from a backup.
+//! - `backups` takes the backups of the control plane, and [`restore`] makes a new cluster from one.
 //! - [`Server`] starts and connects all of these.
 //!
 //! # Terms
@@ -21,6 +21,7 @@
 //! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 
 mod acme;
+mod backups;
 mod catalog_updater;
 mod clock;
 mod extras;
@@ -38,6 +39,7 @@ mod security;
 mod server;
 mod start_mode;
 
+pub use backups::{ClusterBackupError, DownloadedBackup, download_backup};
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;

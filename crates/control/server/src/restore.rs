@@ -16,6 +16,8 @@ pub enum RestoreSecrets<'a> {
     Required,
     /// Open it with this key.
     Open(&'a RecoveryKey),
+    /// Open the secrets with this key, but drop the CA and all nodes: the cluster becomes a standby on new machines.
+    Standby(&'a RecoveryKey),
     /// Drop it. Secrets must then be set again, there will be another CA, and machines must join again.
     Drop,
 }
@@ -33,8 +35,15 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let name = me.name.clone();
     let data = disk.path("");
-    let prepare = |state: &mut State| reseal_secrets(state, &name, &data, secrets);
-    icefield_raft::restore(disk, me, group, Clock::start().now(), backup, prepare)
+    let now = Clock::start().now();
+    let prepare = |state: &mut State| {
+        reseal_secrets(state, &name, &data, secrets)?;
+        if let RestoreSecrets::Standby(_) = secrets {
+            state.abandon_machines(now);
+        }
+        Ok(())
+    };
+    icefield_raft::restore(disk, me, group, now, backup, prepare)
 }
 
 /// Returns the error for secrets that cannot be taken over.
@@ -46,16 +55,17 @@ fn restore_error(error: RecoveryError) -> RestoreError {
 /// servers of the backed-up cluster cannot open it any more.
 ///
 /// # Errors
-/// There is no key, it belongs to another backup, or the directory cannot be written.
+/// There is no key, it belongs to another cluster, or the directory cannot be written.
 fn reseal_secrets(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_>) -> Result<(), RestoreError> {
     let file = KeyFile::of(data);
     let io = |source| RestoreError::from(DirectoryError::Io { path: file.path().to_owned(), source });
     let Some(record) = &state.secrets.key else { return Ok(()) };
     let opened = match with {
-        RestoreSecrets::Open(key) if *key.cluster_key().id() != record.id => {
-            return Err(restore_error(RecoveryError::OtherKey(record.id.to_string())));
+        RestoreSecrets::Open(key) | RestoreSecrets::Standby(key) => {
+            // The backup may be older than the export.
+            state.exported_recovery_key = Some(key.id());
+            Some((record.recovery.cluster_key(key).map_err(restore_error)?, ServerKey::generate()))
         }
-        RestoreSecrets::Open(key) => Some((key.cluster_key().clone(), ServerKey::generate())),
         RestoreSecrets::Required => file.read().map_err(io)?.and_then(|own| {
             let key = record.granted.values().find_map(|grant| ClusterKey::granted(&own, &grant.sealed).ok())?;
             Some((key, own))

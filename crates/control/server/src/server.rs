@@ -263,6 +263,7 @@ impl Server {
             tasks.spawn_on(clock.report_error(chrony, Arc::clone(&group)), &runtimes.control);
         }
         tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
+        tasks.spawn(crate::backups::run(Arc::clone(&app), data.clone()));
         tasks.spawn(announce_address(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();

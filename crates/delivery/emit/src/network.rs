@@ -46,6 +46,9 @@ pub fn agentless_warnings(spec: &Spec) -> Vec<String> {
     // The mesh has its own warning.
     let restricted = spec.services.iter().filter(|(_, service)| !service.allow.is_empty() && spec.mesh.is_none());
     warn(restricted.map(|(name, _)| name).collect(), "allow() is not enforced");
+    if spec.has_backups() {
+        warnings.push("nothing is backed up, because only servers and agents take backups".into());
+    }
     if spec.network.is_some() {
         warnings.push("network() is ignored, because only agents run the cluster network".into());
     }

@@ -36,6 +36,7 @@
 mod directories;
 mod endpoint;
 mod error;
+mod flake_machine;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
@@ -57,7 +58,7 @@ pub use git::Git;
 pub use pipeline::{
     BuildJob, BuildSettings, Evaluator, addresses, check_tools, push, rollback, run_build, sync, team_context,
 };
-pub use propose::{Proposal, flake_machine, propose};
+pub use propose::{Proposal, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use repository::{LockedRepository, stack_of};

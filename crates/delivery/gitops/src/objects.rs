@@ -1,6 +1,6 @@
 //! The objects of a repository: fetched from the servers, and cached by the endpoint.
 //!
-//! A backup of the cluster has a repository's branches, but not its objects. After a restore, these branches are *lost*: they
+//! A backup to a file has a repository's branches, but not its objects. After a restore from it, these branches are *lost*: they
 //! keep running, but clients do not see them, so the next push sends all their objects again.
 
 use std::collections::BTreeSet;

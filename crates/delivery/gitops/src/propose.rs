@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
 use icefield_compose::notes::Severity;
-use icefield_spec::{Name, PushPolicy, RepositoryName};
+use icefield_spec::{Name, RepositoryName};
 
 use crate::PushError;
 
 /// The configuration generated for a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposal {
-    /// The repository is a flake with NixOS configurations; see [`flake_machine`].
+    /// The repository is a flake with NixOS configurations, which become virtual machines.
     Flake,
     /// The repository is an application.
     Application {
@@ -114,28 +114,8 @@ fn compose(
     Ok(conversion.starlark(team.as_str()))
 }
 
-/// Returns Starlark that runs the NixOS configuration `configuration` of a repository's flake as the service `name`.
-pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> String {
-    let entries = |value: &dyn Fn(u16) -> String| {
-        let entries =
-            policy.vm_ports.iter().map(|(name, number)| format!("{}: {}", quote(name.as_str()), value(*number)));
-        entries.collect::<Vec<_>>().join(", ")
-    };
-    let volumes = policy.vm_disk.map(|size| format!("\"data\": \"{size}\"")).unwrap_or_default();
-    format!(
-        "service({},\n    run = microvm(nixpkgs = {}, publish = {{{}}}),\n    \
-         ports = {{{}}}, cpu = \"{}\", memory = \"{}\", volumes = {{{volumes}}},\n)\n",
-        quote(name.as_str()),
-        quote(&format!(".#\"{configuration}\"")),
-        entries(&|_| "dynamic()".into()),
-        entries(&|number| number.to_string()),
-        policy.vm_cpu,
-        policy.vm_memory,
-    )
-}
-
 /// Quotes a Starlark string literal.
-fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     let plain: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
     format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))
 }

@@ -24,8 +24,7 @@ pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest}
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use auth::role::{InvalidRole, Role};
 pub use auth::secret::{
-    BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus,
-    SecretValue, ServerKeyRequest,
+    Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus, SecretValue, ServerKeyRequest,
 };
 pub use auth::sso::{
     CiProvider, GrantedRole, InvalidSsoConfig, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider,
@@ -107,6 +106,17 @@ pub use scheduling::rebalance::{
     RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
 };
 pub use scheduling::sizes::{ResizeReason, Sizing};
+pub use storage::backup::{
+    BackupKind, BackupOutcome, BackupRepository, BackupRequest, BackupSelection, BackupStatus, BackupTaskStatus,
+    Backups, RestorePhase, RestorePreview, RestoreRequest, RestoreStatus, RestoredVolume,
+};
+pub use storage::backup_report::{
+    BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CaptureMethod,
+};
+pub use storage::recovery::{
+    ClusterBackupKind, ClusterBackupRuns, ClusterBackupStatus, ClusterSnapshot, ExportedRecoveryKey,
+    RepositoryCredentials,
+};
 pub use storage::volume::{
     OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus, VolumeRelease,
     VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,

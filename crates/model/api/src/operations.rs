@@ -18,18 +18,19 @@ use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
-    AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupKeyRequest, BackupKeyResponse,
-    BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
-    ClosureProgress, DeniedCalls, DeviceAuthorization, DialBack, Done, DrainReport, EndpointChanges, EndpointUpdate,
-    EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, Forecast,
-    GitCredential, GitUser, GitopsSourceRequest, GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks,
-    HostKeySeed, JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest,
-    JoinTokens, LoginOptions, LoginRequest, LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses,
-    NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation,
-    PackageProgress, PastGeneration, PlanReport, Reach, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest,
-    RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RegistryLogin,
-    RegistryLoginRequest, RelayBatch, RelayResponse, Releases, RenewRequest, RenewResponse, Replay, Repositories,
-    Repository, RepositoryChange, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, SampleResponse,
+    AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupRequest, BackupSelection,
+    Backups, BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
+    ClosureProgress, ClusterBackupKind, ClusterBackupStatus, DeniedCalls, DeviceAuthorization, DialBack, Done,
+    DrainReport, EndpointChanges, EndpointUpdate, EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest,
+    EvaluateResponse, Events, ExportedRecoveryKey, FilePart, Forecast, GitCredential, GitUser, GitopsSourceRequest,
+    GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunRequest,
+    JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, LoginOptions, LoginRequest,
+    LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample,
+    NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress, PastGeneration, PlanReport, Reach,
+    RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse,
+    RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases,
+    RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RepositoryCredentials,
+    RestorePreview, RestoreRequest, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, SampleResponse,
     ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
     ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
     ServiceExplanation, SessionRequest, SloReport, SshKeys, SsoConfig, Status, SyncResponse, SyncStep, Text,
@@ -188,6 +189,12 @@ operations! {
         .query(&[("force", "`true` to remove the server even if that loses the quorum.")]);
     /// Returns the whole state, for `icefield cluster restore`.
     GetBackup() -> Text = get("backup", "/v1/backup", Admin, Read);
+    /// Returns the state of the control plane's scheduled backups.
+    GetClusterBackups() -> ClusterBackupStatus = get("cluster-backups", "/v1/backup/runs", Admin, Read);
+    /// Queues a backup of the control plane to its target, or a test restore.
+    RequestClusterBackup(ClusterBackupKind) -> ClusterBackupStatus = post("cluster-backup", "/v1/backup/runs", Admin, Write);
+    /// Lets a cluster that was restored as a standby take the place of the original.
+    PromoteCluster() -> Done = post("cluster-promote", "/v1/promotion", Admin, Write);
 
     /// Cordons, drains, uncordons, rolls back or removes a node.
     ControlNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
@@ -233,6 +240,20 @@ operations! {
     /// Cancels a volume move. The replica resumes on its original node.
     CancelVolumeMove(VolumeRelease) -> Volumes =
         post("volume-cancel", "/v1/volumes/move/cancel", ClusterDeployer, Write);
+
+    /// Lists the volumes with their last good backups, and the restores.
+    ListBackups() -> Backups = get("backups", "/v1/backups", Viewer, Read);
+    /// Returns the backups of one owner, with its snapshots.
+    ShowBackups(BackupSelection) -> Backups = post("backup-show", "/v1/backups/show", Viewer, Read).read_only();
+    /// Queues a backup, a test restore or a listing of snapshots.
+    RequestBackup(BackupRequest) -> Backups = post("backup-request", "/v1/backups/request", Deployer, Write);
+    /// Cancels the tasks and the restore of an owner, or dismisses its failed restore.
+    CancelBackup(BackupSelection) -> Backups = post("backup-cancel", "/v1/backups/cancel", Deployer, Write);
+    /// Checks whether volumes can be restored; changes nothing.
+    PreviewRestore(RestoreRequest) -> RestorePreview =
+        post("backup-restore-check", "/v1/backups/restore/preview", Deployer, Compute).read_only();
+    /// Begins to restore volumes from their backups. The previous volumes are kept as orphans.
+    RestoreBackup(RestoreRequest) -> Backups = post("backup-restore", "/v1/backups/restore", Deployer, Write);
 
     /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
@@ -290,8 +311,14 @@ operations! {
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);
     /// Registers the public key with which the cluster key is sealed for a server.
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
-    /// Returns the key that decrypts the secrets in a backup, sealed for the client.
-    GetBackupKey(BackupKeyRequest) -> BackupKeyResponse = post("backup-key", "/v1/backup/key", Admin, Write);
+    /// Returns the key that opens all backups of the cluster. It is audited.
+    ExportRecoveryKey() -> ExportedRecoveryKey = post("recovery-key", "/v1/recovery-key", Admin, Write);
+    /// Returns the credentials of a backup repository on which the node has a task.
+    GetTaskCredentials() -> RepositoryCredentials =
+        get("task-credentials", "/v1/nodes/{node}/backup-credentials/{id}", Node, Read);
+    /// Returns the password of a backup repository; to an admin also the secrets of its target. It is audited.
+    RevealBackupCredentials() -> RepositoryCredentials =
+        post("backup-credentials", "/v1/backups/credentials/{id}", Deployer, Write);
     /// Uploads the next chunk of a package: a directory of files that a workload needs.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)

@@ -39,7 +39,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
 
 /// The call that declared a path of the spec, and the argument at fault.
 struct ProblemSource<'a> {
-    /// The kind of the declaration, or `None` for the placement policy, the network and the telemetry, which exist only once.
+    /// The kind of the declaration, or `None` for the cluster, the placement policy, the network and the telemetry, which exist only once.
     kind: Option<Kind>,
     origin: &'a Origin,
     field: &'a str,
@@ -50,6 +50,8 @@ fn problem_source<'a>(declarations: &'a Declarations, path: &'a str) -> Option<P
     let (head, rest) = path.split_once('.')?;
     let (kind, origin, rest) = if head == "policy" {
         (None, declarations.policy.as_ref()?, rest)
+    } else if head == "cluster" {
+        (None, declarations.cluster.as_ref()?, rest)
     } else if head == "network" {
         (None, declarations.network.as_ref()?, rest)
     } else if head == "telemetry" {
@@ -129,7 +131,7 @@ fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &
 
 fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
     let functions: &[&str] = match kind {
-        None => &["placement", "network", "telemetry"],
+        None => &["placement", "network", "telemetry", "cluster"],
         Some(Kind::Services) => &[Kind::Services.as_str(), "gateway"],
         Some(kind) => &[kind.as_str()],
     };

@@ -131,6 +131,12 @@ impl<'c, 'v> Call<'c, 'v> {
             _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => {
                 "time is an argument of base()".to_owned()
             }
+            _ if name == "backup" && ["nfs", "rbd"].contains(&self.doc.name) => {
+                "only a local volume() is backed up; back up this one on its storage servers".to_owned()
+            }
+            _ if name == "backup" && ["service", "job"].contains(&self.doc.name) => {
+                "backup is an argument of volume()".to_owned()
+            }
             _ if is_of_service && ["container", "microvm"].contains(&self.doc.name) => {
                 format!("{name} is an argument of service()")
             }

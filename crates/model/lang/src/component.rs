@@ -1,8 +1,9 @@
 use icefield_infra::{CloudMachine, KubernetesRole, Wsl};
 use icefield_spec::{
-    Acme, Affinity, AlertReceiver, Balance, Condition, ConfigFile, ContainerMount, Dependency, Health, HttpEndpoint,
-    Image, Name, NixModule, Package, Port, Prefer, ProcessSettings, RestartPolicy, RouteAction, RouteAuth, Run,
-    Schedule, SinkTarget, Spread, StopSignal, StopTarget, TimeSync, Update, Volume,
+    Acme, Affinity, AlertReceiver, BackupPolicy, BackupTarget, Balance, Condition, ConfigFile, ContainerMount,
+    Dependency, Dump, Health, HttpEndpoint, Image, Name, NixModule, Package, Port, Prefer, ProcessSettings,
+    RestartPolicy, Retention, RouteAction, RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget,
+    TimeSync, Update, Volume,
 };
 
 use crate::functions::route::AnyRoute;
@@ -12,8 +13,11 @@ use crate::functions::route::AnyRoute;
 pub(crate) enum Component {
     Run(Run),
     Port(Port),
-    /// A volume, and the name of its data if it has one.
-    Volume(Volume, Option<Name>),
+    Volume(DeclaredVolume),
+    Backup(Box<BackupPolicy>),
+    BackupTarget(BackupTarget),
+    Retention(Retention),
+    Dump(Dump),
     Health(Health),
     Condition(Condition),
     /// The condition that the error of a clock is at most this.
@@ -32,6 +36,7 @@ pub(crate) enum Component {
     Schedule(Schedule),
     Dependency(Dependency),
     Secret(Name),
+    FormattedSecret(icefield_spec::SecretVariable),
     Template(String),
     File(String, Box<ConfigFile>),
     /// A signal, with the processes that it goes to if the declaration says so.
@@ -63,4 +68,18 @@ pub(crate) enum Component {
 pub(crate) struct NixCode {
     pub(crate) module: NixModule,
     pub(crate) attribute: String,
+}
+
+/// A volume, with the settings that belong to its service instead of its unit.
+#[derive(Debug, Clone)]
+pub(crate) struct DeclaredVolume {
+    pub(crate) volume: Volume,
+    pub(crate) name: Option<Name>,
+    pub(crate) backup: Option<Box<BackupPolicy>>,
+}
+
+impl From<Volume> for DeclaredVolume {
+    fn from(volume: Volume) -> Self {
+        Self { volume, name: None, backup: None }
+    }
 }

@@ -1,7 +1,9 @@
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
-use icefield_spec::{Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota, Service, ServiceName, Spec};
+use icefield_spec::{
+    BackupPolicy, Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota, Service, ServiceName, Spec,
+};
 
 use crate::call::Call;
 use crate::call_site::{CallSite, Location, Step};
@@ -15,7 +17,7 @@ pub(crate) struct Declarations {
     /// The declared spec. It has a placeholder for the cluster's name until that is known.
     pub(crate) spec: Spec,
     /// The call that named the cluster.
-    pub(crate) cluster: Option<Rc<CallSite>>,
+    pub(crate) cluster: Option<Origin>,
     /// True if some code could not run. It may have declared anything, so nothing can be reported as missing.
     pub(crate) incomplete: bool,
     /// The call that declared the placement policy.
@@ -30,6 +32,8 @@ pub(crate) struct Declarations {
     pub(crate) rules: Vec<UnresolvedRule>,
     /// The calls that declared the rules of each service, in their order.
     pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
+    /// The names that a call to `secret()` asks to generate.
+    pub(crate) generated_secrets: BTreeSet<Name>,
     /// The declarations that are not part of the spec.
     pub(crate) infrastructure: DeclaredInfrastructure,
     origins: HashMap<(Kind, ServiceName), Origin>,
@@ -81,6 +85,7 @@ impl Default for Declarations {
             telemetry: None,
             objectives: Vec::new(),
             rules: Vec::new(),
+            generated_secrets: BTreeSet::new(),
             rule_origins: HashMap::new(),
             infrastructure: DeclaredInfrastructure::default(),
             origins: HashMap::new(),
@@ -220,15 +225,22 @@ impl Declarations {
         }
     }
 
-    /// Sets the cluster's name and lease. Reports a second call.
-    pub(crate) fn set_cluster(&mut self, call: &Call<'_, '_>, name: Option<Name>, lease: Option<Millis>) {
+    /// Sets the cluster's name, lease and backup policy. Reports a second call.
+    pub(crate) fn set_cluster(
+        &mut self,
+        call: &mut Call<'_, '_>,
+        name: Option<Name>,
+        lease: Option<Millis>,
+        backup: Option<Box<BackupPolicy>>,
+    ) {
         if let Some(first) = &self.cluster {
             let mut report = Report::new(Location::callee(&call.site), "cluster() was already called");
-            report.related = Some(("the first call is here".into(), Location::callee(first)));
+            report.related = Some(("the first call is here".into(), Location::callee(&first.site)));
             call.session.report(report.help("keep one of the two calls".to_owned()));
             return;
         }
-        self.cluster = Some(Rc::clone(&call.site));
+        self.cluster = Some(Origin::take(call));
+        self.spec.backup = backup;
         self.spec.lease = lease;
         if let Some(name) = name {
             self.spec.cluster = name;

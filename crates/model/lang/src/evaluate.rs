@@ -8,6 +8,7 @@ use crate::blame::blame;
 use crate::declarations::Declarations;
 use crate::functions::mesh::complete_mesh;
 use crate::functions::objective::attach_objectives;
+use crate::functions::secret::mark_generated_secrets;
 use crate::infrastructure::check_infrastructure;
 use crate::module::Modules;
 use crate::session::Session;
@@ -107,6 +108,7 @@ fn validate(session: &Session<'_>, root: &str) {
     complete_mesh(session);
     check_infrastructure(session);
     let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);
+    mark_generated_secrets(&mut session.declarations.borrow_mut());
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
         let message = format!("{root} does not call cluster()");

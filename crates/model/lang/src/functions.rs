@@ -2,6 +2,8 @@
 //! and its code.
 
 pub(crate) mod auto;
+mod backup;
+mod backup_target;
 mod base;
 mod cloud;
 mod cluster;
@@ -32,7 +34,7 @@ mod restart;
 pub(crate) mod route;
 mod rule;
 mod run;
-mod secret;
+pub(crate) mod secret;
 mod service;
 mod steering;
 mod task;
@@ -105,6 +107,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &container::CONTAINER,
     &task::TASK,
     &container::DOCKERFILE,
+    &container::DOCKERFILE_TEXT,
     &container::ARCHIVE,
     &mount::MOUNT,
     &mount::BIND,
@@ -116,7 +119,15 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &volume::VOLUME,
     &volume::NFS,
     &volume::RBD,
+    &backup::BACKUP,
+    &backup::RETENTION,
+    &backup::DUMP,
+    &backup_target::S3_TARGET,
+    &backup_target::SFTP_TARGET,
+    &backup_target::DIRECTORY_TARGET,
+    &backup_target::NODE_TARGET,
     &secret::SECRET,
+    &secret::FORMAT_SECRET,
     &file::FILE,
     &file::TEMPLATE,
     &file::TEXT_FILE,

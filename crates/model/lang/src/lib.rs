@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `evaluate` | the entry point: the root file, validation, the result |
 //! | `module`, `loaded`, `resume` | a file: parsing, loading, running, continuing after a failed statement |
+//! | `library` | the built-in modules of the directory `library/`, such as `postgres()` |
 //! | `session` | everything that an evaluation collects |
 //! | `call`, `arg` | a call of a function, and its arguments read as types |
 //! | `call_site`, `source` | the locations of calls and of their arguments in the text |
@@ -47,6 +48,7 @@ mod failure;
 mod functions;
 mod infrastructure;
 mod isolated;
+mod library;
 mod limits;
 mod loaded;
 mod loader;
@@ -69,6 +71,7 @@ pub use docs::{FunctionDoc, ParameterDoc, docs};
 pub use edit::{Edit, edit};
 pub use evaluate::{Evaluation, PLATFORM_VARIABLE, evaluate};
 pub use isolated::{Request, evaluate_isolated};
+pub use library::{LIBRARY_FILES, LIBRARY_PREFIX, library_file};
 pub use limits::Limits;
 pub use loader::{LoadError, Loader};
 pub use source::dialect;

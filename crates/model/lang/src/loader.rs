@@ -1,3 +1,5 @@
+use crate::LIBRARY_PREFIX;
+
 /// A source of files.
 pub trait Loader {
     /// Returns the text of the file at `path`, which is normalised, separated by `/`, and relative to the root file's directory.
@@ -13,6 +15,9 @@ pub enum LoadError {
     /// The file does not exist.
     #[error("no such file")]
     Missing,
+    /// The built-in library has no such file.
+    #[error("no such file in the built-in library")]
+    NotInLibrary,
     /// The path is a directory.
     #[error("it is a directory")]
     Directory,
@@ -44,6 +49,7 @@ impl LoadError {
     pub(crate) fn help(&self) -> Option<&'static str> {
         match self {
             Self::Missing => Some("check the spelling; the path is relative to the file that names it"),
+            Self::NotInLibrary => Some("`icefield library` lists its files"),
             Self::Directory => Some("specify a file inside the directory"),
             Self::Outside => Some("copy the file into the directory"),
             Self::TooLarge { .. } => Some("split the file, or generate repeated entries with a loop"),
@@ -79,6 +85,8 @@ pub(crate) enum InvalidPath {
 
 /// Resolves `path`, which is written in the file `from`. The result is normalised and relative to the root file's directory.
 pub(crate) fn resolve(from: &str, path: &str) -> Result<String, InvalidPath> {
+    // The library has the same path in every file.
+    let from = if path.starts_with(LIBRARY_PREFIX) { "" } else { from };
     let parts = parts(from, path)?;
     if parts.is_empty() || matches!(path.rsplit('/').next(), Some("" | "." | "..")) {
         return Err(InvalidPath::Directory);

@@ -14,7 +14,7 @@ use crate::Diagnostic;
 use crate::failure::diagnose;
 use crate::functions::FUNCTIONS;
 use crate::loaded::{Loaded, has_symbol, with_placeholders};
-use crate::loader::{InvalidPath, check_text, resolve};
+use crate::loader::{InvalidPath, resolve};
 use crate::names::undefined;
 use crate::nesting::{MAX_BRACKETS, brackets};
 use crate::resume::remaining_statements;
@@ -89,12 +89,7 @@ impl<'a> Modules<'a> {
     }
 
     fn read(&mut self, path: &str, load_site: LoadSite) -> Option<Rc<Source>> {
-        self.session.record_file(path);
-        let text = self.session.loader.read(path).and_then(|text| {
-            check_text(&text, self.session.limits.source)?;
-            Ok(text)
-        });
-        match text {
+        match self.session.read(path) {
             Ok(text) => {
                 let source = Rc::new(Source::new(path.to_owned(), text));
                 self.session.sources.borrow_mut().insert(path.to_owned(), Rc::clone(&source));

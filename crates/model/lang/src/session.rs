@@ -7,10 +7,11 @@ use starlark::PrintHandler;
 use crate::call_site::CallSite;
 use crate::component::Component;
 use crate::declarations::Declarations;
+use crate::loader::check_text;
 use crate::report::{Report, Reports};
 use crate::source::Source;
 use crate::watch::Watch;
-use crate::{Diagnostic, Limits, Loader, TeamContext};
+use crate::{Diagnostic, LIBRARY_PREFIX, Limits, LoadError, Loader, TeamContext, library_file};
 
 /// The inputs of an evaluation, and everything it collects over all its files.
 pub(crate) struct Session<'a> {
@@ -74,6 +75,17 @@ impl<'a> Session<'a> {
 
     pub(crate) fn source(&self, path: &str) -> Option<Rc<Source>> {
         self.sources.borrow().get(path).cloned()
+    }
+
+    /// Returns the text of a file of the project or of the library.
+    pub(crate) fn read(&self, path: &str) -> Result<String, LoadError> {
+        if let Some(name) = path.strip_prefix(LIBRARY_PREFIX) {
+            return library_file(name).map(str::to_owned).ok_or(LoadError::NotInLibrary);
+        }
+        self.record_file(path);
+        let text = self.loader.read(path)?;
+        check_text(&text, self.limits.source)?;
+        Ok(text)
     }
 
     pub(crate) fn record_file(&self, path: &str) {

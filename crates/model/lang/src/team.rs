@@ -30,6 +30,7 @@ impl TeamContext {
 /// `icefield dev`.
 pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
+        ("cluster(backup)", file.backup.is_some()),
         ("node()", !file.nodes.is_empty()),
         ("pool()", !file.pools.is_empty() || !infrastructure.kubernetes.is_empty()),
         ("base()", !file.bases.is_empty()),

@@ -62,6 +62,7 @@ pub fn node_config<'a>(
         teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        backups: crate::PlannedBackups::default(),
         recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),

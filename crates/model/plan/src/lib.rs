@@ -5,6 +5,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
+mod backup;
 mod compile;
 mod diff;
 mod endpoints;
@@ -16,6 +17,10 @@ mod node_config;
 mod volume;
 mod volume_owner;
 
+pub use backup::{
+    BackupAction, BackupTask, BackupTaskId, InvalidBackupId, PlannedBackups, PlannedDump, RepositoryAccess,
+    RepositoryId, RepositoryLocation, SnapshotId,
+};
 pub use compile::{Fleet, compile, node_config, units_of};
 pub use diff::{ConfigDiff, ReplicaChange, diff};
 pub use endpoints::{Endpoint, endpoints, endpoints_in};

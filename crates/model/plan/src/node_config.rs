@@ -10,7 +10,7 @@ use icefield_spec::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
+use crate::{PlannedBackups, PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
 /// The schema version of node configs. An agent rejects a config with any other.
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
@@ -50,6 +50,9 @@ pub struct NodeConfig {
     /// The volumes that this node copies from others.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fetches: BTreeMap<VolumeId, VolumeFetch>,
+    /// The backup tasks of this node, and the access of others to the repositories that it stores.
+    #[serde(default, skip_serializing_if = "PlannedBackups::is_empty")]
+    pub backups: PlannedBackups,
     /// True while the servers may know less than the node, because they were restored from a backup. The agent then changes no
     /// replica with volumes; see [`Self::keep_stateful_replicas`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -118,7 +118,7 @@ pub enum Preparation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSend {
-    /// The volume's owner. All replicas that use the volume must stay stopped during the copy.
+    /// The volume's owner.
     pub owner: VolumeOwner,
     /// The volume's key in the replica's `volumes` map.
     pub key: Name,
@@ -128,6 +128,9 @@ pub struct VolumeSend {
     pub to: Name,
     /// The epoch of the copy, which also identifies the move.
     pub epoch: Epoch,
+    /// True once the replicas that use the volume must stay stopped, so that the last changes can be copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cutover: bool,
 }
 
 /// A volume that this node copies from another one.

@@ -47,6 +47,13 @@ impl VolumeOwner {
         }
     }
 
+    /// Returns true if both can mean the same volumes. A service's name without an index stands for all its replicas.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.shared == other.shared
+            && self.service == other.service
+            && (self.index.is_none() || other.index.is_none() || self.index == other.index)
+    }
+
     /// Returns the replica; `None` for a job or a shared volume.
     pub fn replica(&self) -> Option<ReplicaId> {
         if self.shared {

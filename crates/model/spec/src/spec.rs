@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Base, ClusterNetwork, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, Problem, Problems,
-    PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
+    BackupPolicy, Base, ClusterNetwork, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool,
+    Problem, Problems, PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -22,6 +22,9 @@ pub struct Spec {
     /// The time a node may miss heartbeats before it is marked lost. Defaults to the minimum lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Millis>,
+    /// The backup policy of the control plane. Its target is also the default target of volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Box<BackupPolicy>>,
     /// Bases by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bases: BTreeMap<Name, Base>,
@@ -75,6 +78,15 @@ impl Spec {
         services.chain(self.jobs.iter().map(|(name, job)| (name, &job.unit)))
     }
 
+    /// Returns the secrets that the cluster is to generate: the service or job that asks, its namespace, and the secret's name.
+    pub fn generated_secrets(&self) -> impl Iterator<Item = (&ServiceName, Option<&Name>, &Name)> {
+        let services = self.services.iter().map(|(user, own)| (user, &own.namespace, &own.generated_secrets));
+        let jobs = self.jobs.iter().map(|(user, own)| (user, &own.namespace, &own.generated_secrets));
+        services
+            .chain(jobs)
+            .flat_map(|(user, namespace, names)| names.iter().map(move |name| (user, namespace.as_ref(), name)))
+    }
+
     /// The shortest lease that can be declared.
     pub const MIN_LEASE: Millis = Millis::new(2_000);
     /// The longest lease that can be declared.
@@ -96,6 +108,7 @@ impl Spec {
             schema: SCHEMA_VERSION,
             cluster,
             lease: None,
+            backup: None,
             bases: BTreeMap::new(),
             nodes: BTreeMap::new(),
             pools: BTreeMap::new(),

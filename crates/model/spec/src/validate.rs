@@ -3,6 +3,7 @@
 mod advice;
 mod affinity;
 mod autoscale;
+mod backups;
 mod bases;
 mod conditions;
 mod container_options;
@@ -146,6 +147,8 @@ impl<'a> Check<'a> {
         self.shared_volumes();
         self.shared_local_volumes();
         self.named_volumes();
+        self.shared_volume_backups();
+        self.cluster_backup();
         self.totals();
     }
 }

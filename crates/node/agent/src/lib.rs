@@ -15,6 +15,7 @@ mod activation;
 mod agent;
 mod agent_loop;
 mod api;
+mod backups;
 mod closures;
 mod config;
 mod core;

@@ -14,6 +14,7 @@ mod console;
 mod context;
 pub mod data;
 pub mod driver;
+pub mod freeze;
 mod guest;
 pub mod launch;
 pub mod log;

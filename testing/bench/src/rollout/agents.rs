@@ -183,6 +183,7 @@ impl SimulatedProcess {
             message: None,
             oom_kills: 0,
             crash_loop: false,
+            active: None,
             oversized_volume: None,
             exit: None,
         }

@@ -307,6 +307,7 @@ impl Agent {
             message: None,
             oom_kills: 0,
             crash_loop: false,
+            active: None,
             oversized_volume: None,
             exit: None,
         });

@@ -59,7 +59,7 @@ mod tests {
             assert!(matches!(applied, Applied::Done(_)), "{applied:?}");
         };
         let key = KeyId("0".into());
-        let record = KeyRecord { id: key.clone(), granted: BTreeMap::new() };
+        let record = KeyRecord { id: key.clone(), granted: BTreeMap::new(), recovery: Default::default() };
         let step = SecretStep::Key {
             before: None,
             last: SecretVersion::default(),

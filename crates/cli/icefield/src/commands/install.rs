@@ -4,16 +4,18 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_agent::is_public;
 use icefield_command::CommandError;
+use icefield_command::environment::variable;
 use icefield_command::paint::style;
 use icefield_command::token_argument::token_or_file;
 use icefield_fleet::join::{TokenHolder, create_token, server_urls};
 use icefield_pki::{Bundle, JoinToken};
 use icefield_provision::install::{
-    FirstStart, HostFacts, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step,
+    BackupSource, FirstStart, HostFacts, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step,
 };
 use icefield_spec::{Millis, Name};
 
 use super::apply::confirmed;
+use super::cluster::recovery_key;
 use super::login::log_in;
 use crate::args::ClusterArgs;
 use crate::login_file::LoginFile;
@@ -21,6 +23,9 @@ use crate::{connect, output};
 
 /// The lifetime of a join token, which is used immediately.
 const TOKEN_TTL: Millis = Millis::new(600_000);
+/// The environment variables that a restore passes on to restic.
+const S3_VARIABLES: [&str; 4] =
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
@@ -35,6 +40,16 @@ pub(crate) struct InstallArgs {
     /// Bootstrap a new cluster with this machine as its first server, and log in to it
     #[arg(long, conflicts_with_all = ["as_server", "token"])]
     new_cluster: bool,
+    /// Restore the new cluster from the backups in this target, such as `s3:https://HOST/BUCKET/PREFIX`. Its credentials are taken from
+    /// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`
+    #[arg(long, value_name = "TARGET", requires_all = ["new_cluster", "recovery_key"])]
+    restore: Option<String>,
+    /// The file from `icefield cluster recovery-key`
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    recovery_key: Option<PathBuf>,
+    /// The snapshot to restore [default: the newest]
+    #[arg(long, value_name = "ID", requires = "restore")]
+    snapshot: Option<String>,
     /// Run a server, too; a cluster should have three or five
     #[arg(long)]
     as_server: bool,
@@ -102,6 +117,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         let warning = format!("{place} lacks programs that the cluster network needs; {}", install_hint(&survey));
         output::line(&format!("{} {warning}", style("!").yellow()))?;
     }
+    if !survey.has_restic && !survey.is_nixos {
+        let warning = format!("{place} lacks restic, which backups need; on Debian: apt install restic");
+        output::line(&format!("{} {warning}", style("!").yellow()))?;
+    }
     let steps = installation.steps(&survey);
     let Installation { name, address, .. } = &installation;
     let roles = [("a server", installation.server), ("a node", installation.agent)];
@@ -145,14 +164,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     }
     for step in &steps {
         let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
-        installation.take(step, &shell, first).map_err(|error| {
+        let report = installation.take(step, &shell, first).map_err(|error| {
             CommandError::caused_by(format!("cannot {step}"), &error)
                 .hint("fix the cause, then run the same command to resume")
         })?;
+        report.as_deref().map_or(Ok(()), output::line)?;
     }
     output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
     if arguments.new_cluster {
         take_admin_token(&shell, &installation)?;
+    }
+    if arguments.restore.is_some() {
+        output::line(
+            "next: install the other machines under their former names, and run `icefield backup restore --all`",
+        )?;
     }
     Ok(0)
 }
@@ -169,6 +194,7 @@ impl InstallArgs {
     ) -> Result<Option<FirstStart>, CommandError> {
         let token = match step {
             Step::StartServer if survey.server.is_some() && !installation.retires_server => return Ok(None),
+            Step::StartServer if self.restore.is_some() => return Ok(Some(FirstStart::Restored)),
             Step::StartServer if self.new_cluster => return Ok(Some(FirstStart::NewCluster)),
             Step::StartServer => self.join_token(cluster, TokenHolder::Server)?,
             Step::StartAgent if installation.rejoins => {
@@ -178,7 +204,12 @@ impl InstallArgs {
             Step::StartAgent if self.new_cluster => first_node_token(shell, installation)?,
             // A token for any new node cannot push out another machine that has the same host name.
             Step::StartAgent => self.join_token(cluster, TokenHolder::Node(None))?,
-            Step::RetireServer | Step::CopyBinary | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => {
+            Step::RetireServer
+            | Step::CopyBinary
+            | Step::CreateUser
+            | Step::Restore(_)
+            | Step::WriteUnit(_)
+            | Step::StartGit => {
                 return Ok(None);
             }
         };
@@ -248,7 +279,28 @@ impl InstallArgs {
             retires_server,
             servers: self.servers(cluster, address)?,
             program,
+            restore: self.backup_source(survey, place)?,
         })
+    }
+
+    /// Returns the backup of `--restore`, and rejects a machine that cannot restore it.
+    fn backup_source(&self, survey: &HostFacts, place: &str) -> Result<Option<BackupSource>, CommandError> {
+        let Some((target, key)) = self.restore.clone().zip(self.recovery_key.as_ref()) else { return Ok(None) };
+        if (survey.server.is_some() || survey.server_has_state) && !survey.server_was_restored {
+            return Err(CommandError::new(format!("{place} already has a server"))
+                .hint("restore on a new machine; docs/operations.md shows how to restore the servers in place"));
+        }
+        if !survey.has_restic {
+            return Err(CommandError::new(format!("{place} lacks restic, which reads the backups"))
+                .hint("on Debian: apt install restic"));
+        }
+        let credential = |name| Some((name, variable(name)?.into_encoded_bytes().into()));
+        Ok(Some(BackupSource {
+            target,
+            snapshot: self.snapshot.clone(),
+            recovery_key: recovery_key::read(key)?.reveal().as_bytes().to_vec().into(),
+            credentials: S3_VARIABLES.into_iter().filter_map(credential).collect(),
+        }))
     }
 
     /// Returns true if the machine is to run a server, and rejects options that do not fit that.

@@ -3,6 +3,7 @@
 pub(crate) mod agent;
 pub(crate) mod apply;
 pub(crate) mod auth;
+pub(crate) mod backup;
 pub(crate) mod build;
 pub(crate) mod cache;
 pub(crate) mod check;
@@ -19,6 +20,7 @@ pub(crate) mod gitops;
 pub(crate) mod import;
 pub(crate) mod install;
 pub(crate) mod job;
+pub(crate) mod library;
 pub(crate) mod lock;
 pub(crate) mod login;
 pub(crate) mod logs;

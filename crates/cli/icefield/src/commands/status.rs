@@ -60,6 +60,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
         let own: BTreeSet<Name> = replicas.filter_map(|replica| replica.node.clone()).collect();
         status.nodes.retain(|node| own.contains(&node.name));
         status.conditions.retain(|condition| condition.is_about("service", service.as_str()));
+        status.backups.retain(|volume| !volume.owner.shared && volume.owner.service == service);
         status.jobs.clear();
         status.bases.clear();
     }

@@ -27,6 +27,10 @@ pub(crate) struct ClusterFacts {
     pub(crate) secrets: usize,
     /// The entries of the audit log that the cluster keeps.
     pub(crate) audit: Vec<AuditEntry>,
+    /// The time of the control plane's last good backup to its target.
+    pub(crate) scheduled_backup: Option<Timestamp>,
+    /// True if the status shows that the recovery key was exported. It does so only for a cluster with a backup target.
+    pub(crate) is_key_exported: bool,
 }
 
 /// Checks a cluster at `now`.
@@ -80,7 +84,7 @@ fn quotas(spec: Option<&Spec>) -> Finding {
     )
 }
 
-/// The audit log has an entry for each backup, and for each key that was written with one.
+/// The audit log has an entry for each backup to a file, and for each export of the recovery key.
 fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
     const TITLE: &str = "A recent backup and its decryption key exist";
     let last = |operation: &str| {
@@ -88,7 +92,7 @@ fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
         done.find(|entry| entry.facts.operation == operation).map(|entry| entry.facts.at)
     };
     let mut details = Vec::new();
-    match last("backup") {
+    match last("backup").max(facts.scheduled_backup) {
         None => details.push("the audit log records no backup".to_owned()),
         Some(at) if at + DAY * 7 < now => details.push(format!("the last backup is {} days old", days(now - at))),
         Some(at) if last("ca-rotate").is_some_and(|rotated| at < rotated) => {
@@ -96,15 +100,16 @@ fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
         }
         Some(_) => {}
     }
-    if facts.secrets > 0 && last("backup-key").is_none() {
-        details.push("no backup key was ever exported, so secrets cannot be restored".to_owned());
+    if facts.secrets > 0 && !facts.is_key_exported && last("recovery-key").is_none() {
+        details
+            .push("the audit log records no export of the recovery key, which a restore of secrets needs".to_owned());
     }
     Finding::new(
         "3.4",
         TITLE,
         Outcome::Warn,
         details,
-        "run icefield cluster backup FILE --key-out ELSEWHERE daily, with new file names",
+        "declare cluster(backup = …), and run icefield cluster recovery-key FILE",
     )
 }
 
@@ -170,8 +175,17 @@ mod tests {
             waits_for: Vec::new(),
             outdated_tokens: Vec::new(),
         };
-        let audit = vec![done("backup", NOW - DAY), done("backup-key", NOW - DAY)];
-        ClusterFacts { tokens: Vec::new(), join_tokens: Vec::new(), authorities, spec: None, secrets: 3, audit }
+        let audit = vec![done("backup", NOW - DAY), done("recovery-key", NOW - DAY)];
+        ClusterFacts {
+            tokens: Vec::new(),
+            join_tokens: Vec::new(),
+            authorities,
+            spec: None,
+            secrets: 3,
+            audit,
+            scheduled_backup: None,
+            is_key_exported: false,
+        }
     }
 
     #[test]

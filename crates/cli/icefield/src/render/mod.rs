@@ -2,6 +2,7 @@
 
 mod audit;
 mod autoscale;
+mod backups;
 mod bases;
 mod clocks;
 mod commands;
@@ -37,6 +38,9 @@ mod volumes;
 
 pub(crate) use audit::audit_entry;
 pub(crate) use autoscale::{forecast, replay};
+pub(crate) use backups::{
+    backup_progress, backup_snapshot, backups, backups_in_detail, restore_preview, restore_progress,
+};
 pub(crate) use bases::{base_history, bases, node_history, system_changes};
 pub(crate) use clocks::{clock_warnings, clocks, schedule};
 pub(crate) use commands::{addon_markdown, commands_markdown};

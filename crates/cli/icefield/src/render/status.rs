@@ -1,12 +1,13 @@
 use icefield_api::{ConditionKind, NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
+use icefield_command::environment::now;
 use icefield_command::paint::{Painted, style};
 
 use crate::render::conditions::{conditions, find};
 use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
-use crate::render::{Table, bases, jobs, nodes, scaled, sizes, time};
+use crate::render::{Table, backups, bases, jobs, nodes, scaled, sizes, time};
 
-/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are omitted first.
+/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas and volumes are omitted first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {
     let head = head(status);
     let services = services(&status.services);
@@ -19,7 +20,8 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
         parts.join("\n")
     };
     let sizes = sizes(sized(status).filter(|(_, size)| size.is_notable()));
-    let whole = blocks(&[&head, &services, &sizes, &jobs, &replicas, &bases, &nodes]);
+    let backups = backups(&status.backups, now());
+    let whole = blocks(&[&head, &services, &sizes, &jobs, &replicas, &backups, &bases, &nodes]);
     if whole.lines().count() <= rows {
         return whole;
     }
@@ -39,6 +41,7 @@ pub(crate) fn service(status: &Status) -> String {
         services(&status.services),
         sizes(sized(status)),
         replicas(&status.services),
+        backups(&status.backups, now()),
         nodes(&status.nodes, &status.conditions),
     ];
     parts.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join("\n")
@@ -60,6 +63,7 @@ fn head(status: &Status) -> String {
         format!("rebalancing: {} of {} moves left\n", rebalance.left, rebalance.moves)
     });
     let reserved = super::proposal::reservations("reserved", &status.reservations);
+    let backup = status.cluster_backup.as_ref().map(cluster_backup).unwrap_or_default();
     let held = status.hold.as_ref().map_or(String::new(), |hold| {
         let nodes: Vec<&str> = hold.nodes.iter().map(|node| node.as_str()).collect();
         format!(
@@ -71,12 +75,21 @@ fn head(status: &Status) -> String {
         )
     });
     format!(
-        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{}{moving}{reserved}{held}",
+        "{} · {ready}/{} nodes ready · leader {leader} of {servers} · {}\n{}{moving}{reserved}{held}{backup}",
         style(cluster).bold(),
         status.nodes.len(),
         status.api,
         conditions(&status.conditions),
     )
+}
+
+fn cluster_backup(status: &icefield_api::ClusterBackupStatus) -> String {
+    let ago = |at| icefield_cluster::state::ago(icefield_command::environment::now(), at);
+    let latest = status.latest.as_ref().map_or_else(|| style("none").yellow().to_string(), |latest| ago(latest.time));
+    let outcome = if status.verify.error.is_some() { "failed" } else { "passed" };
+    let verified =
+        status.verify.finished.map(|at| format!(" · test restore {outcome} {}", ago(at))).unwrap_or_default();
+    format!("last backup of the control plane: {latest}{verified} · {}\n", status.target)
 }
 
 /// Renders the service table.

@@ -19,10 +19,12 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let names = names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
     let mut attributes = Vec::new();
     for name in names.filter(|name| is_copied(name)) {
+        // A PAX key ends at the first `=`. GNU tar has the same escapes.
+        let escaped = name.replace('%', "%25").replace('=', "%3D");
         match read_with_buffer(|buffer| getxattr(path, name, buffer)) {
             // It was removed since it was listed.
             Err(Errno::NODATA) => {}
-            value => attributes.push((format!("{PAX_XATTR_PREFIX}{name}"), value?)),
+            value => attributes.push((format!("{PAX_XATTR_PREFIX}{escaped}"), value?)),
         }
     }
     Ok(attributes)
@@ -31,7 +33,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
 /// Sets an extended attribute, if it is safe to copy. The file system may not support any.
 pub(super) fn write(path: &Path, name: &[u8], value: &[u8]) -> io::Result<()> {
     let Some(name) = std::str::from_utf8(name).ok().filter(|name| is_copied(name)) else { return Ok(()) };
-    let Ok(name) = CString::new(name) else { return Ok(()) };
+    let Ok(name) = CString::new(name.replace("%3D", "=").replace("%25", "%")) else { return Ok(()) };
     match lsetxattr(path, name.as_c_str(), value, XattrFlags::empty()) {
         Err(Errno::NOTSUP) => Ok(()),
         done => Ok(done?),

@@ -6,9 +6,16 @@ mod attributes;
 mod checksum;
 mod pack;
 pub(crate) mod records;
+mod reflink;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod unpack;
 
 pub use pack::pack_exactly;
+pub(crate) use pack::pack_with_contents;
+pub use reflink::reflink_tree;
+pub(crate) use unpack::unpack_with_contents;
 pub use unpack::{ExactUnpackError, UnpackedExactly, unpack_exactly};
+
+/// The PAX key of a regular file whose content is outside the archive. Its value is the number of that content.
+const CONTENT_KEY: &str = "ICEFIELD.content";

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use icefield_fs::untrusted::Handle;
 use tar::{Builder, EntryType, Header};
 
-use super::attributes;
 use super::checksum::{ChecksumWriter, append_checksum};
+use super::{CONTENT_KEY, attributes};
 
 /// Writes an archive of `directories`, which nothing may change meanwhile. Each is given by its name in the archive and its path. Sockets
 /// and devices are omitted.
@@ -19,7 +19,19 @@ use super::checksum::{ChecksumWriter, append_checksum};
 /// # Errors
 /// A file cannot be read, or `to` cannot be written.
 pub fn pack_exactly(directories: &[(&str, &Path)], to: impl Write) -> io::Result<()> {
-    let mut packer = Packer { archive: Builder::new(ChecksumWriter::new(to)), linked: HashMap::new() };
+    pack_with_contents(directories, None, to)
+}
+
+/// Returns the number under which the reader of an archive already has a file's content.
+type ContentNumbers<'a> = &'a dyn Fn(&Metadata) -> io::Result<u64>;
+
+/// Writes an archive like [`pack_exactly`]. With `contents`, its regular files have a number instead of their content.
+pub(crate) fn pack_with_contents(
+    directories: &[(&str, &Path)],
+    contents: Option<ContentNumbers<'_>>,
+    to: impl Write,
+) -> io::Result<()> {
+    let mut packer = Packer { archive: Builder::new(ChecksumWriter::new(to)), contents, linked: HashMap::new() };
     for (name, directory) in directories {
         let added = packer.add_tree(directory, Path::new(name));
         added.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
@@ -28,13 +40,14 @@ pub fn pack_exactly(directories: &[(&str, &Path)], to: impl Write) -> io::Result
     packer.archive.into_inner()?.flush()
 }
 
-struct Packer<W: Write> {
+struct Packer<'a, W: Write> {
+    contents: Option<ContentNumbers<'a>>,
     archive: Builder<ChecksumWriter<W>>,
     /// The names of the files with several links that are in the archive, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
 }
 
-impl<W: Write> Packer<W> {
+impl<W: Write> Packer<'_, W> {
     fn add_tree(&mut self, directory: &Path, name: &Path) -> io::Result<()> {
         let root = Handle::open(directory)?;
         self.add(&root, name)?;
@@ -62,14 +75,26 @@ impl<W: Write> Packer<W> {
         let mut records = if kind.is_symlink() { Vec::new() } else { attributes::read(&file.proc_path())? };
         // The header has whole seconds only.
         records.push(("mtime".to_owned(), format!("{}.{:09}", data.mtime(), data.mtime_nsec()).into_bytes()));
+        if let Some(number_of) = self.contents.filter(|_| kind.is_file()) {
+            records.push((CONTENT_KEY.to_owned(), number_of(data)?.to_string().into_bytes()));
+        }
         let records = records.iter().map(|(key, value)| (key.as_str(), value.as_slice()));
         self.archive.append_pax_extensions(records)?;
         if kind.is_symlink() {
-            return self.archive.append_link(&mut header(data, EntryType::Symlink), name, file.read_link()?);
+            let target = file.read_link()?;
+            let mut literal = header(data, EntryType::Symlink);
+            // `append_link` normalizes a target that fits into the header.
+            if literal.set_link_name_literal(target.as_os_str().as_encoded_bytes()).is_ok() {
+                return self.archive.append_data(&mut literal, name, io::empty());
+            }
+            return self.archive.append_link(&mut header(data, EntryType::Symlink), name, target);
         }
         if !kind.is_file() {
             let kind = if kind.is_dir() { EntryType::Directory } else { EntryType::Fifo };
             return self.archive.append_data(&mut header(data, kind), name, io::empty());
+        }
+        if self.contents.is_some() {
+            return self.archive.append_data(&mut header(data, EntryType::Regular), name, io::empty());
         }
         let mut file = file.read()?;
         let has_holes = data.blocks() * 512 < data.len();

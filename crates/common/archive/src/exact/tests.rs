@@ -25,7 +25,7 @@ fn unpacked(archive: &[u8], to: &Path) -> Result<UnpackedExactly, ExactUnpackErr
 }
 
 /// Fills a directory with everything that a copy must keep.
-fn fill(data: &Path) {
+pub(crate) fn fill(data: &Path) {
     let long = "n".repeat(200);
     fs::create_dir_all(data.join(&long).join("empty")).unwrap();
     fs::write(data.join(&long).join(&long), vec![7; 100_000]).unwrap();
@@ -45,7 +45,7 @@ fn fill(data: &Path) {
 }
 
 /// Checks that two directories have equal files, by what the kernel says about them.
-fn assert_equal(one: &Path, other: &Path) {
+pub(crate) fn assert_equal(one: &Path, other: &Path) {
     let a = one.symlink_metadata().unwrap();
     let b = other.symlink_metadata().unwrap();
     let facts = |data: &fs::Metadata| {
@@ -132,6 +132,7 @@ fn a_hostile_archive_reaches_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
     let other = directory.path().join("other");
     fs::create_dir(&other).unwrap();
+    fs::write(directory.path().join("canary"), "").unwrap();
     let hostile = |entries: &[(&str, EntryType, &str)]| {
         let mut archive = Builder::new(Vec::new());
         for (path, kind, content) in entries {
@@ -155,7 +156,7 @@ fn a_hostile_archive_reaches_nothing_else() {
     let file = EntryType::Regular;
     let link = EntryType::Symlink;
     let target = other.to_str().unwrap();
-    let attempts: [&[(&str, EntryType, &str)]; 9] = [
+    let attempts: [&[(&str, EntryType, &str)]; 10] = [
         &[("data", link, target)],
         &[("data", file, "x")],
         &[("../other/a", file, "x")],
@@ -164,6 +165,7 @@ fn a_hostile_archive_reaches_nothing_else() {
         &[("data/l", link, target), ("data/l/a", file, "x")],
         &[("data/l", link, target), ("data/l/a", EntryType::Directory, "")],
         &[("data/l", EntryType::Link, "../../other"), ("data/l/a", file, "x")],
+        &[("data/l", link, "../.."), ("data/a", EntryType::Link, "data/l/canary")],
         &[("elsewhere/a", file, "x")],
     ];
     for (number, entries) in attempts.iter().enumerate() {
@@ -175,4 +177,16 @@ fn a_hostile_archive_reaches_nothing_else() {
     assert_eq!(fs::metadata(directory.path().join("to/data/run")).unwrap().mode() & 0o7777, 0o777, "no setuid");
     let endless = hostile(&[("data/x", EntryType::GNULongName, &"x".repeat(8 << 20))]);
     assert!(matches!(unpacked(&endless, &directory.path().join("endless")), Err(ExactUnpackError::Read(_))));
+}
+
+#[test]
+fn symlink_targets_and_attribute_names_are_copied_literally() {
+    let directory = tempfile::tempdir().unwrap();
+    let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
+    fs::create_dir_all(from.join("data")).unwrap();
+    symlink("a//b/./", from.join("data/link")).unwrap();
+    let is_supported = lsetxattr(from.join("data"), "user.k=%3D", b"v", XattrFlags::empty()).is_ok();
+    unpacked(&packed(&from), &to).unwrap();
+    assert_eq!(fs::read_link(to.join("data/link")).unwrap().as_os_str(), "a//b/./");
+    assert_eq!(lgetxattr(to.join("data"), "user.k=%3D", &mut [0_u8; 1][..]).is_ok(), is_supported);
 }

@@ -11,9 +11,9 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, UTIME_OMIT,
 use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
 
-use super::attributes;
 use super::checksum::{ChecksumReader, ReadState, read_checksum};
 use super::records::Records;
+use super::{CONTENT_KEY, attributes};
 
 /// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.
 const MAX_DIRECTORY_PATH_BYTES: usize = 256 << 20;
@@ -66,6 +66,16 @@ pub fn unpack_exactly(
     to: &Path,
     names: Option<&[String]>,
 ) -> Result<UnpackedExactly, ExactUnpackError> {
+    unpack_with_contents(from, to, names, None)
+}
+
+/// Unpacks an archive like [`unpack_exactly`]. With `contents`, a directory of numbered regular files, it takes its files from there.
+pub(crate) fn unpack_with_contents(
+    from: impl Read,
+    to: &Path,
+    names: Option<&[String]>,
+    contents: Option<&Path>,
+) -> Result<UnpackedExactly, ExactUnpackError> {
     let (reader, state) = ChecksumReader::new(from);
     let mut archive = Archive::new(reader);
     archive.set_preserve_permissions(true);
@@ -73,7 +83,7 @@ pub fn unpack_exactly(
     archive.set_preserve_mtime(false);
     archive.set_overwrite(false);
     archive.set_mask(0o6000);
-    let mut unpacker = Unpacker { to, names, state, directories: Vec::new(), path_bytes: 0 };
+    let mut unpacker = Unpacker { to, names, contents, state, directories: Vec::new(), path_bytes: 0 };
     let mut done = UnpackedExactly { bytes: 0, has_checksum: false };
     let mut entries = archive.entries().map_err(ExactUnpackError::Read)?;
     loop {
@@ -108,6 +118,7 @@ fn directories(expected: &[String]) -> String {
 struct Unpacker<'a> {
     to: &'a Path,
     names: Option<&'a [String]>,
+    contents: Option<&'a Path>,
     state: Rc<RefCell<ReadState>>,
     directories: Vec<Directory>,
     /// The length of all paths in `directories`.
@@ -139,6 +150,7 @@ impl Unpacker<'_> {
         let done = match entry.header().entry_type() {
             EntryType::Directory => self.create_directory(entry, records, &target),
             EntryType::Fifo => self.create_fifo(entry, records, &target),
+            EntryType::Link => self.create_hard_link(entry, &target),
             EntryType::Block | EntryType::Char => return Ok(0),
             _ => self.create_file(entry, records, &target),
         };
@@ -149,19 +161,31 @@ impl Unpacker<'_> {
     }
 
     fn create_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+        // The library would unpack such a file under another name, with its map of holes as content.
+        if records.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
+            return Err(io::Error::other("sparse files in PAX format are not supported; use `tar --format=gnu`"));
+        }
         let kind = entry.header().entry_type();
+        if let Some(contents) = self.contents.filter(|_| kind == EntryType::Regular) {
+            return move_content(contents, entry, records, target).map(|()| 0);
+        }
         let size = entry.size();
         let modified_at = modified_at(entry, records)?;
         if !entry.unpack_in(self.to)? {
             return Err(io::Error::other("the path escapes the destination"));
         }
-        // An additional hard link does not change its file's metadata.
-        if kind == EntryType::Link {
-            return Ok(0);
-        }
         write_attributes(target, records)?;
         set_time(target, modified_at)?;
         Ok(if kind == EntryType::Symlink { 0 } else { size })
+    }
+
+    /// Unlike `tar`, this does not resolve an original that is a symlink, which may dangle or lead elsewhere.
+    fn create_hard_link(&self, entry: &Entry<'_, impl Read>, target: &Path) -> io::Result<u64> {
+        let original = entry.link_name()?.and_then(|name| normalize(&name));
+        let original = original.ok_or_else(|| io::Error::other("the link escapes the destination"))?;
+        self.check_parents(&original)?;
+        DirBuilder::new().recursive(true).mode(0o755).create(target.parent().unwrap_or(self.to))?;
+        fs::hard_link(self.to.join(original), target).map(|()| 0)
     }
 
     fn create_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
@@ -216,6 +240,18 @@ impl Unpacker<'_> {
     }
 }
 
+/// Moves the file that an entry refers to from `contents` to `target`, and gives it the entry's metadata.
+fn move_content(contents: &Path, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<()> {
+    let record = records.iter().find(|(key, _)| key == CONTENT_KEY.as_bytes());
+    let number = record.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<u64>().ok());
+    let number = number.ok_or_else(|| io::Error::other("the entry names no content"))?;
+    fs::rename(contents.join(number.to_string()), target)?;
+    write_attributes(target, records)?;
+    set_owner(entry, target)?;
+    fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o1777))?;
+    set_time(target, modified_at(entry, records)?)
+}
+
 /// Normalizes a path by dropping `.` components; `None` if it escapes the archive.
 fn normalize(path: &Path) -> Option<PathBuf> {
     let mut normalize = PathBuf::new();
@@ -250,7 +286,7 @@ fn modified_at(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Ti
     }
 }
 
-fn set_time(path: &Path, modified_at: Timespec) -> io::Result<()> {
+pub(super) fn set_time(path: &Path, modified_at: Timespec) -> io::Result<()> {
     let times = Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: modified_at };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -1,9 +1,8 @@
 use icefield_api::operations::{
-    GetBackupKey, GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret,
+    GetNodeSecrets, GetRegistryLogin, ListSecrets, RegisterServerKey, RemoveSecret, SetSecret,
 };
 use icefield_api::{
-    BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretList,
-    SecretRequest, SecretResponse, ServerKeyRequest,
+    Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
 };
 use icefield_spec::Name;
 
@@ -57,10 +56,5 @@ impl Client {
     /// Registers the public key of a server.
     pub async fn server_key(&self, server: &str, request: &ServerKeyRequest) -> Result<Done, ClientError> {
         self.call(RegisterServerKey, [&server], request).await
-    }
-
-    /// Returns the backup recovery key, encrypted for the caller.
-    pub async fn backup_key(&self, request: &BackupKeyRequest) -> Result<BackupKeyResponse, ClientError> {
-        self.call(GetBackupKey, [], request).await
     }
 }

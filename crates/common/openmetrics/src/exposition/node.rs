@@ -14,6 +14,7 @@ pub fn image_of(run: &Run) -> String {
         Run::Container(container) => match &container.image {
             Image::Registry(name) => name.clone(),
             Image::Archive { archive } => format!("archive:{archive}"),
+            Image::DockerfileText { .. } => "dockerfile:-".to_owned(),
             Image::Dockerfile(dockerfile) => format!("dockerfile:{}", dockerfile.context),
             Image::Nix { .. } => "nix:image".into(),
         },

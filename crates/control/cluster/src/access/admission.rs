@@ -1,7 +1,7 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Millis, Name, Quota, Rules, ServiceName, Spec, Unit, Volume};
+use icefield_spec::{Bytes, Millis, Name, Rules, ServiceName, Spec, Unit, Volume, VolumeSource};
 
 use super::budget::exceeded_budgets;
 use crate::State;
@@ -57,15 +57,15 @@ pub fn check_rollback(
     namespaces: &BTreeSet<Name>,
 ) -> Result<(), ErrorBody> {
     let namespace = service.namespace().filter(|own| namespaces.contains(*own));
-    let quota = namespace.and_then(|own| state.spec.as_ref()?.namespaces.get(own));
-    let Some((quota, record)) = quota.zip(state.services.get(service)) else { return Ok(()) };
+    let spec = state.spec.as_deref().filter(|spec| namespace.is_some_and(|own| spec.namespaces.contains_key(own)));
+    let Some((spec, record)) = spec.zip(state.services.get(service)) else { return Ok(()) };
     let target = match action {
         RolloutAction::Undo => record.undo_target(),
         RolloutAction::UndoTo(revision) => Some(revision),
         _ => None,
     };
     let Some(planned) = target.and_then(|revision| record.units.get(&revision)) else { return Ok(()) };
-    match missing_grants(quota, &Rules::default(), &planned.unit).first() {
+    match missing_grants(spec, service, &Rules::default(), &planned.unit).first() {
         Some(what) => Err(ErrorBody::new(ErrorCode::Forbidden, format!("that revision of {service} {what}"))),
         None => Ok(()),
     }
@@ -89,10 +89,12 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     });
     let mut found: Vec<String> = namespaces.iter().filter_map(|own| too_many_replicas(before, after, own)).collect();
     found.extend(exceeded_budgets(before, after, namespaces));
+    found.extend(exceeded_pool_quotas(before, after));
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
         if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
-            let quota = name.namespace().and_then(|own| after.namespaces.get(own)).cloned().unwrap_or_default();
-            found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
+            found.extend(
+                missing_grants(after, name, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")),
+            );
         }
         let before = before.map(|(rules, _)| rules);
         let kept_away = new_anti_affinities(rules, before).map(|other| (other, "repel", "anti_affinity"));
@@ -128,13 +130,44 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
     are_too_many.then(|| format!("namespace {namespace} would have {desired} replicas; the limit is {max}"))
 }
 
+/// Lists the teams whose images in the pool for virtual machines would grow beyond the quota.
+fn exceeded_pool_quotas(before: Option<&Spec>, after: &Spec) -> Vec<String> {
+    let Some(policy) = after.push.as_ref().filter(|policy| policy.vm_pool.is_some()) else { return Vec::new() };
+    let quota = policy.vm_pool_quota;
+    let before = before.map(pool_usage).unwrap_or_default();
+    pool_usage(after)
+        .into_iter()
+        .filter(|(team, total)| *total > quota && before.get(team).is_none_or(|before| total > before))
+        .map(|(team, total)| format!("team {team} would have {total} of Ceph images; push(vm_pool_quota) is {quota}"))
+        .collect()
+}
+
+/// Returns the total size of each team's images in the pool for virtual machines, including those of its environments.
+fn pool_usage(spec: &Spec) -> BTreeMap<&str, Bytes> {
+    let mut totals = BTreeMap::<&str, Bytes>::new();
+    for (name, unit) in spec.units() {
+        let Some(namespace) = name.namespace() else { continue };
+        let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref()).map_or(namespace, Name::as_str);
+        for size in unit.volumes.values().filter_map(|volume| own_image_size(spec, name, &volume.source)) {
+            let total = totals.entry(team).or_default();
+            *total = Bytes::new(total.get().saturating_add(size.get()));
+        }
+    }
+    totals
+}
+
+fn own_image_size(spec: &Spec, name: &ServiceName, source: &VolumeSource) -> Option<Bytes> {
+    spec.push.as_ref()?.own_image_size(name.namespace()?, source)
+}
+
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
 fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
     Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
 }
 
 /// Lists the privileges that a service or job requests but its namespace has not been granted.
-fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
+fn missing_grants(spec: &Spec, name: &ServiceName, rules: &Rules, unit: &Unit) -> Vec<String> {
+    let quota = name.namespace().and_then(|own| spec.namespaces.get(own)).cloned().unwrap_or_default();
     let mut missing = Vec::new();
     if let Some(privilege) = unit.privileges().first()
         && !quota.privileged
@@ -156,7 +189,7 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
     }
     for (key, Volume { source, size, .. }) in &unit.volumes {
         // The agent mounts it as root, with the node's credentials.
-        if !source.is_host() && !quota.volumes.contains(source) {
+        if !source.is_host() && !quota.volumes.contains(source) && own_image_size(spec, name, source).is_none() {
             missing.push(format!("mounts {}, which needs the same entry in namespace(volumes = […])", source.device()));
         }
         if source.is_host() && size.is_none() && quota.resources.contains_key("disk") {
@@ -180,7 +213,7 @@ fn new_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Itera
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Affinity, Bytes, MemoryLimit, SecretVersion};
+    use icefield_spec::{Affinity, MemoryLimit, Quota, SecretVersion};
 
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
@@ -203,11 +236,13 @@ mod tests {
     fn a_memory_limit_does_not_escape_a_quota() {
         let mut unit = crate::state::sample::unit("1");
         let quota = Quota { memory: Some(Bytes::new(1 << 40)), ..Quota::default() };
+        let mut spec = declared(&[]);
+        spec.namespaces.insert(name("shop"), quota);
         let above = MemoryLimit::AtMost(Bytes::new(unit.memory.get() + 1));
         for (limit, violations) in [(MemoryLimit::AtMost(unit.memory), 0), (above, 1), (MemoryLimit::Unlimited, 1)] {
             unit.memory_limit = Some(limit);
-            assert_eq!(missing_grants(&quota, &Rules::default(), &unit).len(), violations, "{limit}");
-            assert!(missing_grants(&Quota::default(), &Rules::default(), &unit).is_empty());
+            assert_eq!(missing_grants(&spec, &name("shop/web"), &Rules::default(), &unit).len(), violations, "{limit}");
+            assert!(missing_grants(&spec, &name("bank/vault"), &Rules::default(), &unit).is_empty());
         }
     }
 

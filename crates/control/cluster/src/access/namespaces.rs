@@ -12,6 +12,7 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         schema: _,
         cluster,
         lease,
+        backup,
         bases,
         nodes,
         pools,
@@ -38,6 +39,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     }
     if before.lease != *lease {
         found.push("the cluster's lease".into());
+    }
+    if before.backup != *backup {
+        found.push("the cluster's backups".into());
     }
     if before.policy != *policy {
         found.push("the policy".into());

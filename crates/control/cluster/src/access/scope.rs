@@ -81,8 +81,10 @@ impl<'a> Scope<'a> {
         }
         status.services.retain(|service| self.has(&service.name));
         status.jobs.retain(|job| self.has(&job.name));
+        status.backups.retain(|backup| self.has(&backup.owner.service));
         status.declared_by.retain(|name, _| self.has(name));
         status.conditions.retain(|condition| self.has_condition(condition));
+        status.cluster_backup = None;
         status.bases.clear();
         status.reservations.clear();
         for node in &mut status.nodes {
@@ -121,6 +123,7 @@ impl<'a> Scope<'a> {
             mut jobs,
             mut log_sinks,
             push,
+            backup: _,
             telemetry: _,
             network,
             mesh,
@@ -154,6 +157,7 @@ impl<'a> Scope<'a> {
             jobs,
             log_sinks,
             push,
+            backup: None,
             telemetry: None,
             network,
             mesh,

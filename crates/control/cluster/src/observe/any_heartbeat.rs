@@ -38,6 +38,7 @@ fn whole() -> Heartbeat {
         boot: Some("1b4e28ba".into()),
         directory: Some([2_049, 17]),
         copies: Vec::new(),
+        backups: Vec::new(),
         system: Some(SystemReport { message: "why".into(), drift: vec!["a link".into()], ..SystemReport::default() }),
         ..heartbeat(vec![replica])
     }

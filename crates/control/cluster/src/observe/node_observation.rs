@@ -2,11 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{
-    AgentUrl, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkFailure, ReplicaReport, SystemReport,
-    VolumeCopy, VolumeInventory,
+    AgentUrl, BackupReport, BackupTaskState, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkFailure,
+    ReplicaReport, SystemReport, VolumeCopy, VolumeInventory,
 };
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, GenerationNumber, VolumeId};
+use icefield_plan::{BackupTaskId, Epoch, GenerationNumber, VolumeId};
 use icefield_spec::{Millis, Revision, ServiceName, Timestamp};
 
 use super::predecessors::Predecessors;
@@ -58,6 +58,9 @@ pub(crate) struct NodeObservation {
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that the node is copying from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
+    /// The reports of its backup tasks, and the time when they last changed.
+    backups: Vec<BackupReport>,
+    pub(crate) backups_changed_at: Timestamp,
     /// The log sinks with delivery failures.
     pub(crate) log_sinks: Vec<LogSinkFailure>,
     /// The last measurement of the node's clock accuracy.
@@ -108,6 +111,10 @@ impl NodeObservation {
             archived_logs: heartbeat.archived_logs,
             inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
+            backups_changed_at: before
+                .filter(|before| before.backups == heartbeat.backups)
+                .map_or(at, |before| before.backups_changed_at),
+            backups: heartbeat.backups,
             log_sinks: heartbeat.log_sinks,
             clock: heartbeat.clock.map(Arc::new),
             runaway_ppm: heartbeat.runaway_ppm,
@@ -145,6 +152,11 @@ impl NodeObservation {
         self.copies.iter().find(|copy| copy.id == id && copy.epoch == epoch).map(|copy| &copy.state)
     }
 
+    /// Returns the reported state of a backup task.
+    pub(crate) fn backup_task(&self, id: BackupTaskId) -> Option<&BackupTaskState> {
+        self.backups.iter().find(|report| report.task == id).map(|report| &report.state)
+    }
+
     /// Returns the time since its last heartbeat, excluding time in which this server was stalled.
     pub(super) fn heartbeat_age(&self, now: Timestamp, stalled_for: Millis) -> Millis {
         (now - self.last_seen_at) - (stalled_for - self.stalled_for)
@@ -153,7 +165,8 @@ impl NodeObservation {
     /// Returns the services whose replicas serve in one of the two observations and not in the other.
     pub(super) fn services_that_differ<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a ServiceName> {
         let only_in = |one: &'a Self, other: &'a Self| {
-            let serving = |report: &ReplicaReport| super::is_healthy(report).then_some(report.revision);
+            let serving =
+                |report: &ReplicaReport| super::is_healthy(report).then_some((report.revision, report.active));
             let differing = one
                 .replicas
                 .iter()
@@ -180,6 +193,7 @@ impl NodeObservation {
                     && a.pid == b.pid
                     && a.restarts == b.restarts
                     && a.crash_loop == b.crash_loop
+                    && a.active == b.active
                     && a.oversized_volume == b.oversized_volume
                     && a.message == b.message
             })

@@ -1,12 +1,13 @@
 //! The decisions of the leader: the next commands, as a pure function of the state, the observations and the time.
 //!
 //! `reconciler` runs the other modules in a fixed order: CA rotation, lost and returned nodes, volumes, placement, then rollouts, jobs and
-//! bases, and finally drains and rebalancing. It stops at the first stage that yields commands, so rollouts can rely on a converged
+//! bases, backups, and finally drains and rebalancing. It stops at the first stage that yields commands, so rollouts can rely on a converged
 //! placement.
 //!
 //! `health` detects unreachable nodes, and `conditions` the problems that need an operator. `incremental_planner` keeps the placement
 //! engine between decisions and feeds it only the changes.
 
+mod backups;
 mod bases;
 mod batches;
 mod changed_nodes;
@@ -51,6 +52,7 @@ mod trust;
 mod upgrade;
 mod volumes;
 
+pub use backups::plan_restore;
 pub use config::Config;
 pub use displaced::Displaced;
 pub use forecasts::Forecasts;
@@ -61,6 +63,7 @@ pub use offline::place_offline;
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};
 pub use recovery::{Difference, differences};
 
+pub(crate) use backups::backup_waits_for;
 pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};
 pub(crate) use desired_replicas::DesiredReplicas;
 pub(crate) use drain_preview::preview_drain;

@@ -10,14 +10,14 @@ use crate::observe::Observations;
 use crate::state::{MoveAbort, VolumeMove, VolumeStep};
 use crate::{Command, State};
 
-/// Returns the commands that complete moves of volumes whose copies are done, and abort those that cannot succeed.
+/// Returns the commands that advance moves of volumes as their copies catch up and complete, and abort those that cannot succeed.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let steps = state.moves.iter().filter_map(|(replica, one)| step(state, seen, replica, one));
     steps.map(|step| Command::Volume { at: now, step }).collect()
 }
 
 fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &VolumeMove) -> Option<VolumeStep> {
-    let VolumeMove { number, to, epochs, .. } = running;
+    let VolumeMove { number, to, epochs, cutover, .. } = running;
     let abort = |reason| Some(VolumeStep::AbortMove { replica: replica.clone(), number: *number, reason });
     if state.nodes.get(to).is_none_or(|record| record.lost) || !state.declares(to.as_str()) {
         return abort(MoveAbort::TargetGone);
@@ -29,12 +29,19 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
         }
     }
     let stored = &seen.inventory(to)?.volumes;
-    if epochs.iter().any(|(id, epoch)| stored.get(id).and_then(StoredVolume::epoch) != Some(*epoch)) {
+    let is_ready = epochs.iter().all(|(id, epoch)| {
+        let is_complete = stored.get(id).and_then(StoredVolume::epoch) == Some(*epoch);
+        is_complete || cutover.is_none() && observed.copy(*id, *epoch) == Some(&CopyState::CaughtUp)
+    });
+    if !is_ready {
         return None;
     }
     // Something else may have taken the capacity meanwhile.
     if violated_constraints(state, &running.owner, to).is_some() {
         return abort(MoveAbort::NoCapacity);
+    }
+    if cutover.is_none() {
+        return Some(VolumeStep::BeginCutover { replica: replica.clone(), number: *number });
     }
     Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
 }

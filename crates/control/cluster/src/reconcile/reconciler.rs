@@ -4,6 +4,7 @@ use icefield_api::StateVersion;
 use icefield_placement::{ReplicaId, Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
+use super::backups::{self, BackupAgenda};
 use super::batches::PlacementBatches;
 use super::drain::DrainMoves;
 use super::evacuations::{self, FailedEvacuations};
@@ -58,6 +59,7 @@ pub struct Reconciler {
     next_rollout: Option<icefield_spec::ServiceName>,
     failed_evacuations: FailedEvacuations,
     volumes: VolumeSync,
+    backups: BackupAgenda,
     /// The moves away from draining nodes.
     drain_moves: DrainMoves,
     /// The moves of a rebalance that were tried last.
@@ -225,6 +227,9 @@ impl Reconciler {
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() && self.volumes.is_done(state, seen) {
                     commands.extend(recovery::due(state, seen, now));
+                }
+                if commands.is_empty() {
+                    commands.extend(backups::due(state, seen, &mut self.backups, now));
                 }
                 if commands.is_empty() {
                     commands.extend(self.low_priority_command(state, seen, now));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, StateVersion, StoredVolume, VolumeFault, VolumeInventory, VolumeOwner};
-use icefield_plan::{Preparation, VolumeId};
+use icefield_plan::{Epoch, Preparation, VolumeId};
 use icefield_spec::{Name, Timestamp};
 
 use crate::observe::Observations;
@@ -71,7 +71,8 @@ fn updates(state: &State, seen: &Observations, now: Timestamp) -> Vec<VolumeUpda
             let is_arriving = state
                 .move_of(owner)
                 .is_some_and(|running| running.to == *node && running.epochs.get(id) == Some(&metadata.epoch));
-            if !is_arriving {
+            let is_restoring = state.backups.restores.values().any(|restore| restore.snapshots.contains_key(id));
+            if !is_arriving && !is_restoring {
                 let found = VolumeRecord::new(*id, node.clone(), metadata.epoch, metadata.key.clone(), Usage::Removing);
                 updates.push(VolumeUpdate::Put(owner.clone(), orphaned(state, owner, found, now)));
             }
@@ -118,7 +119,13 @@ fn update(
 
 /// Orphans a copy that the state has had no record of. It needs an operator's decision unless a newer copy is known.
 fn orphaned(state: &State, owner: &VolumeOwner, found: VolumeRecord, now: Timestamp) -> VolumeRecord {
-    let reason = if is_outdated(state, owner, &found) { OrphanReason::Outdated } else { OrphanReason::Unrecorded };
+    let reason = if is_outdated(state, owner, &found) {
+        OrphanReason::Outdated
+    } else if found.epoch == Epoch::FIRST && state.backups.abandoned.contains(&found.id) {
+        OrphanReason::RestoreAborted
+    } else {
+        OrphanReason::Unrecorded
+    };
     VolumeRecord { usage: Usage::Orphaned { since: now, reason }, ..found }
 }
 

@@ -7,6 +7,7 @@
 
 mod bases;
 mod commands;
+mod disaster_recovery;
 mod event;
 mod git;
 mod jobs;
@@ -33,10 +34,11 @@ pub use commands::command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use commands::fingerprint::Fingerprint;
 pub use commands::idempotency::Requests;
 pub use commands::request::{Proposal, Request};
+pub use disaster_recovery::{ClusterBackupRecord, ClusterBackupRun, DisasterRecoveryStep};
 pub use event::notified::Notified;
 pub use event::{
-    EventDetails, EventRecord, JobEvent, NodeConditionEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent,
-    SecretEvent, SpecEvent, SystemEvent, TrustEvent, VolumeEvent,
+    BackupEvent, EventDetails, EventRecord, JobEvent, NodeConditionEvent, NodeEvent, PlacementEvent, RebalanceEvent,
+    RolloutEvent, SecretEvent, SpecEvent, SystemEvent, TrustEvent, VolumeEvent,
 };
 pub use jobs::record::JobRecord;
 pub use jobs::step::JobStep;
@@ -52,8 +54,8 @@ pub use placement::rebalance::Rebalance;
 pub use placement::reservations::{ReleaseCause, Reservations};
 pub use placement::traffic::TrafficTable;
 pub use rejection::{
-    AccessRejection, GitRejection, JobRejection, NodeRejection, NotFound, PlaceRejection, Rejection, RestartRejection,
-    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, VolumeRejection,
+    AccessRejection, BackupRejection, GitRejection, JobRejection, NodeRejection, NotFound, PlaceRejection, Rejection,
+    RestartRejection, RolloutRejection, SecretRejection, SpecRejection, TrustRejection, VolumeRejection,
 };
 pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
 pub use services::autoscale::ReplicaChange;
@@ -73,6 +75,10 @@ pub use trust::{
     VALIDITY,
 };
 pub(crate) use volumes::VolumeGroup;
+pub(crate) use volumes::backups::{ActivePolicy, BackupRecord, BackupRecords, Restore, target_node};
+pub use volumes::backups::{
+    BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, TaskRecord, VolumeToRestore,
+};
 pub use volumes::{
     MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,
     VolumeTable, VolumeUpdate,
@@ -121,9 +127,21 @@ pub struct State {
     /// The volume moves in progress.
     #[serde(default, skip_serializing_if = "VolumeMoves::is_empty")]
     pub moves: VolumeMoves,
+    /// The backups of volumes.
+    #[serde(default, skip_serializing_if = "BackupTable::is_empty")]
+    pub backups: BackupTable,
     /// The post-restore recovery, if one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The time when the cluster was restored on new machines, until it is promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<icefield_spec::Timestamp>,
+    /// The backups of the control plane, if the spec has a target for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_backup: Option<ClusterBackupRecord>,
+    /// The recovery key that an admin has exported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exported_recovery_key: Option<icefield_secrets::KeyId>,
     /// The nodes that may be running singletons.
     #[serde(default, skip_serializing_if = "Holders::is_empty")]
     pub holders: Holders,

@@ -120,6 +120,7 @@ impl State {
             self.network.relay = relay;
             // Volumes are copied from the URL of an agent.
             self.refresh_node_configs(&self.moving_nodes());
+            self.refresh_node_configs(&self.backup_clients());
         }
     }
 

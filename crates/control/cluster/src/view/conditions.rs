@@ -10,6 +10,7 @@ use icefield_api::{
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
 
+use super::backups::{failed_backups, overdue_backups};
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
@@ -27,6 +28,7 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
     all.extend(status.services.iter().filter_map(|service| unhealthy(seen, service)));
     all.extend(network::conditions(state, seen));
     all.extend(oversized_volumes(state, seen));
+    all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());
     sorted(all)
 }
@@ -53,6 +55,8 @@ pub(super) fn recorded_conditions(
         all.extend(failed_rollout("base", base.name.as_str(), base.outcome(), &base.rollout.message));
     }
     all.extend(state.spec.iter().flat_map(|spec| dangling_references(spec)));
+    all.extend(state.disaster_recovery_conditions(now));
+    all.extend(failed_backups(state));
     all.extend(status.jobs.iter().filter_map(failed_job));
     all.extend(status.jobs.iter().filter_map(|job| overdue_job(job, now)));
     all
@@ -206,6 +210,10 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
     }
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.state == RolloutState::Progressing);
     let is_expected = rollout.is_some_and(|rollout| rollout.from.is_none() || *healthy > 0);
+    if *healthy > 0 && !is_expected && has_only_standbys(seen, service) {
+        let condition = new(ConditionKind::ServiceDown, Page, format!("{name} has standbys, but no active replica"));
+        return Some(condition.hint(format!("`icefield logs {name}` may say why")));
+    }
     if healthy >= desired || is_expected {
         return None;
     }
@@ -219,6 +227,17 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
             let message = format!("{name} has {healthy} of {desired} replicas healthy ({cause})");
             new(ConditionKind::ServiceDegraded, Ticket, message)
         }
+    })
+}
+
+fn has_only_standbys(seen: &Observations, service: &ServiceStatus) -> bool {
+    service.replicas.iter().all(|replica| {
+        let Some(node) = &replica.node else { return true };
+        if replica.state != ReplicaState::Healthy {
+            return seen.knows_health_of(node);
+        }
+        let id = icefield_placement::ReplicaId::new(service.name.clone(), replica.index);
+        seen.report(node.as_str(), &id).is_some_and(|report| report.active == Some(false))
     })
 }
 

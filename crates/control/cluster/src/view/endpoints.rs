@@ -20,7 +20,7 @@ pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> E
 
 fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<Endpoint> {
     if let Some(kept) = kept_after_restore(state, seen, service) {
-        return kept;
+        return without_standbys(seen, service, kept);
     }
     let record = state.services.get(service);
     let listed = |serves: fn(&State, &Observations, &ReplicaId, &Assignment) -> bool| {
@@ -33,9 +33,9 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
         let unit = record.and_then(|record| record.units.get(&assignment.revision)).map(|planned| &*planned.unit);
         endpoint(state, &ReplicaId::new(service.clone(), index), unit, &assignment.node, &assignment.ports)
     };
-    let mut all: Vec<Endpoint> = listed(serves).filter_map(endpoint).collect();
+    let mut all = without_standbys(seen, service, listed(serves).filter_map(endpoint).collect());
     if all.is_empty() {
-        all = listed(may_still_serve).filter_map(endpoint).collect();
+        all = without_standbys(seen, service, listed(may_still_serve).filter_map(endpoint).collect());
     }
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service)).filter(|declared| !declared.daemon);
     if let Some((rollout, declared)) = record.map(|record| &record.rollout).zip(declared) {
@@ -50,6 +50,18 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
     }
     set_endpoint_weights(state, service, &mut all);
     all
+}
+
+/// Keeps the replicas that pass their `active` check. If there are none, keeps those without a verdict: they have no such check, or
+/// their agent or the leader has just started.
+fn without_standbys(seen: &Observations, service: &ServiceName, mut endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
+    let verdict = |endpoint: &Endpoint| {
+        seen.report(endpoint.node.as_str(), &ReplicaId::new(service.clone(), endpoint.index))?.active
+    };
+    if let Some(has_active) = endpoints.iter().filter_map(verdict).max() {
+        endpoints.retain(|endpoint| verdict(endpoint) == has_active.then_some(true));
+    }
+    endpoints
 }
 
 /// Returns the host and the number of a replica's port, ready or not. A public port is given on the node, where outsiders reach it.
@@ -211,6 +223,27 @@ mod tests {
             [2],
             "another revision is about to go, so the silent node is the last hope"
         );
+    }
+
+    #[test]
+    fn endpoints_follow_the_active_replica() {
+        let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 2)]));
+        sample.place("web/0", "n1");
+        sample.place("web/1", "n2");
+        let mut seen = Observations::new(time(0));
+        for (node, replica, active, expected) in [
+            ("n1", "web/0", Some(true), vec![0]),
+            ("n2", "web/1", Some(false), vec![0]),
+            // The agent has restarted.
+            ("n1", "web/0", None, vec![0]),
+            ("n1", "web/0", Some(false), vec![]),
+            ("n2", "web/1", Some(true), vec![1]),
+        ] {
+            let mut report = report(replica, "a", ReplicaState::Healthy, 0);
+            report.active = active;
+            seen.heartbeat(&name(node), heartbeat(vec![report]), time(1));
+            assert_eq!(indexes(&sample, &seen), expected, "{replica}: {active:?}");
+        }
     }
 
     #[test]

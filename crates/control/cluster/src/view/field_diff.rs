@@ -4,7 +4,7 @@
 //! numbers of their versions.
 
 use icefield_api::FieldChange;
-use icefield_spec::StorePath;
+use icefield_spec::{BackupPolicy, StorePath};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -46,6 +46,12 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
     if old == new || found.len() >= MAX_FIELDS {
         return;
     }
+    // Most fields of a backup policy that is added or removed are defaults, which the user never wrote.
+    if let Some(summary) = old.xor(new).and_then(|policy| backup_summary(path, policy)) {
+        let [old, new] = [old, new].map(|side| side.map(|_| summary.clone()));
+        found.push(FieldChange { field: path.into(), old, new, lines: Vec::new() });
+        return;
+    }
     match (old, new) {
         (Some(Value::Object(_)) | None, Some(Value::Object(_)) | None) => {
             let none = Map::new();
@@ -84,6 +90,16 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
         }
         _ => found.push(change(path, old, new)),
     }
+}
+
+/// Describes `value` in one line if `path` is that of a backup policy.
+fn backup_summary(path: &str, value: &Value) -> Option<String> {
+    if path != "backup" && path.strip_prefix("backups.").is_none_or(|key| key.contains('.')) {
+        return None;
+    }
+    let BackupPolicy { schedule, target, .. } = serde_json::from_value(value.clone()).ok()?;
+    let target = target.map(|target| format!(" to {target}")).unwrap_or_default();
+    Some(format!("at {:?} {}{target}", schedule.cron, schedule.timezone))
 }
 
 fn join(path: &str, key: &str) -> String {
@@ -216,6 +232,8 @@ mod tests {
         assert_eq!(spread[0], "+ spread label zone");
         let secret = old_and_new(|service| service.unit.secrets.extend([(name("password"), SecretVersion::new(4))]));
         assert_eq!(secret[0], "+ secrets.password version 4");
+        let backup = old_and_new(|service| service.backups.extend([(name("data"), BackupPolicy::default())]));
+        assert_eq!(backup, [r#"+ backups.data at "0 3 * * *" UTC"#, r#"- backups.data at "0 3 * * *" UTC"#]);
     }
 
     #[test]

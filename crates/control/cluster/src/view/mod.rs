@@ -1,6 +1,7 @@
 //! Builds API responses for users and agents from the state and the observations.
 
 mod archived_logs;
+mod backups;
 mod base;
 mod closure_distribution;
 mod conditions;
@@ -26,6 +27,7 @@ mod volumes;
 mod weights;
 
 pub use archived_logs::archived_logs;
+pub use backups::{backups, restore_preview};
 pub use base::{base_history, base_status, base_step, node_history};
 pub use closure_distribution::ClosureDistribution;
 pub use conditions::{expiry, machine_condition, quorum_lost};

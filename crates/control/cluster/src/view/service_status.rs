@@ -142,6 +142,9 @@ fn waits_for_data(state: &State, replica: &ReplicaId) -> Option<String> {
     if let Some(problem) = state.volume_owners(replica).iter().find_map(|owner| state.volume_problem(owner)) {
         return Some(problem.to_string());
     }
+    if state.placed_unit(replica).is_some_and(|unit| state.awaits_promotion(unit)) {
+        return Some("a standby does not use shared storage; waiting for `icefield cluster promote`".into());
+    }
     if let Some(problem) = state.sharing_problem(replica) {
         return Some(problem);
     }
@@ -159,7 +162,7 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
         ports,
         revision: Some(report.revision),
         restarts: report.restarts,
-        message: report.message.clone().map(Into::into),
+        message: describe_report(report),
     }
 }
 
@@ -215,4 +218,12 @@ pub(super) fn unschedulable_reason(seen: &Observations, replica: &ReplicaId) -> 
         Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
         None => format!("fits on no node: {rules}"),
     })
+}
+
+/// Returns the report's message, after the role of a healthy replica with an `active` check.
+fn describe_report(report: &ReplicaReport) -> Option<String> {
+    let message: Option<String> = report.message.clone().map(Into::into);
+    let Some(active) = report.active.filter(|_| report.state == ReplicaState::Healthy) else { return message };
+    let role = if active { "active" } else { "standby" };
+    Some(message.map_or_else(|| role.to_owned(), |message| format!("{role}; {message}")))
 }

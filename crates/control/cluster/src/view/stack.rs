@@ -25,6 +25,10 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
         let lease = |spec: &Spec| BTreeMap::from([("lease", spec.lease.unwrap_or(Spec::MIN_LEASE))]);
         changes.push(update("cluster", &after.cluster, &lease(before), &lease(after)));
     }
+    if before.backup != after.backup {
+        let backup = |spec: &Spec| BTreeMap::from_iter(spec.backup.clone().map(|policy| ("backup", policy)));
+        changes.push(update("cluster", &after.cluster, &backup(before), &backup(after)));
+    }
     compare(&mut changes, "base", &before.bases, &after.bases, |_| "new base".into());
     compare(&mut changes, "node", &before.nodes, &after.nodes, created::node);
     compare(&mut changes, "pool", &before.pools, &after.pools, created::pool);

@@ -29,6 +29,7 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
             state.move_of(owner).map(|running| VolumeMoveStatus {
                 to: running.to.clone(),
                 since: running.since,
+                cutover: running.cutover,
                 progress: seen.and_then(|seen| progress(seen, running, record.id)),
             })
         } else {
@@ -43,6 +44,6 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
 fn progress(seen: &Observations, running: &VolumeMove, id: VolumeId) -> Option<CopyProgress> {
     match seen.node(running.to.as_str())?.copy(id, *running.epochs.get(&id)?)? {
         CopyState::Copying(progress) => Some(*progress),
-        CopyState::Done | CopyState::Failed { .. } => None,
+        CopyState::CaughtUp | CopyState::Done | CopyState::Failed { .. } => None,
     }
 }

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{
-    Alive, Capacity, Heartbeat, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner,
+    Alive, BackupReport, BackupTaskState, Capacity, Heartbeat, StoredVolume, VolumeFault, VolumeInventory,
+    VolumeMetadata, VolumeOwner,
 };
 use icefield_placement::ReplicaId;
-use icefield_plan::{Generation, GenerationNumber, PlannedReplica, VolumeId};
+use icefield_plan::{BackupTaskId, Generation, GenerationNumber, PlannedReplica, VolumeId};
 use icefield_spec::{Bytes, Cpu, Millis, Timestamp};
 
 use crate::process::Process;
+use crate::restic::Restic;
 use crate::system::System;
 
 #[derive(Debug, Default)]
@@ -27,8 +29,11 @@ pub(crate) struct Agent {
     /// The newest generation that it has received.
     newest: Option<Generation>,
     pub(crate) processes: BTreeMap<ReplicaId, Process>,
+    /// The volumes that it copies from other nodes.
+    pub(crate) copies: Vec<icefield_api::VolumeCopy>,
     /// The volumes on its disk.
     pub(crate) disk: BTreeMap<VolumeId, StoredVolume>,
+    tasks: BTreeMap<BackupTaskId, BackupTaskState>,
     /// The node's system, if its agent activates any.
     pub(crate) system: Option<System>,
     /// The replicas that it reports as OOM-killed.
@@ -88,6 +93,15 @@ impl Agent {
             if let (Some(system), Some(newest)) = (&mut self.system, &self.newest) {
                 system.pass(newest.config.nixos.as_ref(), newest.number, now);
             }
+        }
+    }
+
+    /// Runs the backup tasks of its newest generation, each once.
+    pub(crate) fn run_tasks(&mut self, restic: &mut Restic, now: u64) {
+        let Some(planned) = self.newest.as_ref().map(|newest| &newest.config.backups.tasks) else { return };
+        self.tasks.retain(|id, state| planned.contains_key(id) && !matches!(state, BackupTaskState::Running(_)));
+        for (id, task) in planned {
+            self.tasks.entry(*id).or_insert_with(|| restic.run(task, &mut self.disk, now));
         }
     }
 
@@ -185,7 +199,13 @@ impl Agent {
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
             killed: self.killed.clone(),
+            copies: self.copies.clone(),
             inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),
+            backups: self
+                .tasks
+                .iter()
+                .map(|(task, state)| BackupReport { task: *task, state: state.clone() })
+                .collect(),
             clock: self.clock.clone(),
             generation: self.number,
             replicas: self.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),

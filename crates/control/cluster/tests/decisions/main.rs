@@ -1,6 +1,8 @@
 //! Tests of the servers' decisions against a small model of a cluster: agents and processes are plain values, and time is virtual.
 
 mod agent;
+mod backup_restores;
+mod backups;
 mod base_fleet;
 mod bases;
 mod blue_green;
@@ -21,6 +23,7 @@ mod process;
 mod rebalance;
 mod reservations;
 mod restarts;
+mod restic;
 mod risks;
 mod rollouts;
 mod shared_volumes;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_api::{StoredVolume, VolumeChoice, VolumeDetach, VolumeMetadata, VolumeRemoval};
+use icefield_api::{CopyState, StoredVolume, VolumeChoice, VolumeCopy, VolumeDetach, VolumeMetadata, VolumeRemoval};
 use icefield_cluster::state::VolumeStep;
 use icefield_spec::{Cpu, Job, Name, Quota, Service, Spec, Volume};
 
@@ -129,6 +129,17 @@ fn a_group_moves_when_all_its_volumes_are_copied() {
     begin("shared:y");
     let fetches = world.state.offered_config(&to).unwrap().config.fetches.clone();
     assert_eq!(fetches.len(), 3);
+    let stopped = |world: &World| {
+        let source = world.state.offered_config(home.first().unwrap()).unwrap();
+        source.config.sends.values().filter(|send| send.cutover).count()
+    };
+    for (id, fetch) in &fetches {
+        world.run(1_000);
+        assert_eq!(stopped(&world), 0, "the group runs until all its volumes have caught up");
+        let copy = VolumeCopy { id: *id, epoch: fetch.epoch, state: CopyState::CaughtUp };
+        world.agents.get_mut(&to).unwrap().copies.push(copy);
+    }
+    world.until(5_000, |world| stopped(world) == 3);
     for (id, fetch) in fetches {
         world.run(1_000);
         assert_eq!(nodes(&world), home);

@@ -194,7 +194,8 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
 
 /// Returns a spec with one database whose volume is reached over the network.
 fn on_network(nodes: u32) -> Spec {
-    let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
+    let source =
+        VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4(), size: None };
     let mut db = service("v1", 1);
     db.unit.volumes.insert(name("data"), Volume { source, ..Volume::default() });
     spec(nodes, &[("web", db)])

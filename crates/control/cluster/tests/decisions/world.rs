@@ -14,6 +14,7 @@ use icefield_spec::{Millis, Name, ReplicaIndex, Revision, Service, ServiceName, 
 
 use crate::agent::{Agent, Said};
 use crate::declare::name;
+use crate::restic::Restic;
 
 /// The length of one step of the model, in milliseconds.
 const STEP: u64 = 50;
@@ -21,6 +22,7 @@ pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) seen: Observations,
     pub(crate) agents: BTreeMap<Name, Agent>,
+    pub(crate) restic: Restic,
     pub(crate) now: u64,
     pub(crate) config: Config,
     /// The fewest replicas of "web" that were healthy at once since this was last reset.
@@ -48,6 +50,7 @@ impl World {
             state: State::default(),
             seen: Observations::new(Timestamp::from_millis(now)),
             agents: (1..=nodes).map(|number| (name(&format!("n{number}")), Agent::new())).collect(),
+            restic: Restic::default(),
             now,
             config: Config {
                 heartbeat: Millis::new(200),
@@ -134,6 +137,7 @@ impl World {
         let mut commands = Vec::new();
         for (node, agent) in self.agents.iter_mut().filter(|(_, agent)| agent.powered) {
             agent.pass(self.now);
+            agent.run_tasks(&mut self.restic, self.now);
             let Some((sent, output)) = agent.send_heartbeat(self.config.heartbeat.get(), self.now) else { continue };
             if is_removed(&self.state, node, Timestamp::from_millis(agent.started)) {
                 continue;

@@ -86,7 +86,8 @@ async fn run_as_leader(app: &Arc<App>) {
     let mut failures: BTreeMap<ServiceName, BTreeMap<String, Backoff>> = BTreeMap::new();
     loop {
         sleep(Duration::from_secs(2)).await;
-        let Some(spec) = app.group.state().await.spec.clone() else { continue };
+        // The failed orders of a standby would use up the original's rate limits.
+        let Some(spec) = app.group.state().await.spec_unless_standby().cloned() else { continue };
         for (name, gateway) in spec.gateways() {
             let Some((acme, secret)) = gateway.acme(name) else { continue };
             Round { app, name, acme, secret, failures: failures.entry(name.clone()).or_default() }.run(gateway).await;

@@ -14,8 +14,8 @@ use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
     autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
-    metrics, network, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers, services,
-    sessions, specs, stacks, trust, usage, volume_moves, volumes,
+    metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, scale, secrets, series, servers,
+    services, sessions, specs, stacks, trust, usage, volume_backups, volume_moves, volumes,
 };
 use super::peer::rpc;
 
@@ -61,6 +61,9 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(MoveServer, servers::relocate),
         route(RemoveServer, servers::remove),
         route(GetBackup, servers::backup),
+        route(GetClusterBackups, recovery::status),
+        route(RequestClusterBackup, recovery::request),
+        route(PromoteCluster, recovery::promote),
         route(ControlNode, nodes::node),
         route(GetDrainReport, nodes::drain),
         route(GetNodeHistory, nodes::history),
@@ -78,6 +81,12 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(PreviewVolumeMove, volume_moves::preview),
         route(MoveVolumes, volume_moves::begin),
         route(CancelVolumeMove, volume_moves::cancel),
+        route(ListBackups, volume_backups::list),
+        route(ShowBackups, volume_backups::show),
+        route(RequestBackup, volume_backups::request),
+        route(CancelBackup, volume_backups::cancel),
+        route(PreviewRestore, volume_backups::preview),
+        route(RestoreBackup, volume_backups::restore),
         route(GetTrust, trust::trust),
         route(Enroll, enroll::enroll),
         route(RenewCertificate, enroll::renew),
@@ -103,7 +112,9 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ReportDeniedCalls, mesh::denied),
         route(GetClosurePeers, closures::peers),
         route(RegisterServerKey, secrets::server_key),
-        route(GetBackupKey, secrets::backup_key),
+        route(ExportRecoveryKey, recovery::export_key),
+        route(GetTaskCredentials, recovery::task_credentials),
+        route(RevealBackupCredentials, recovery::reveal_credentials),
         route(SendPackage, packages::receive),
         route(PublishClosure, closure_cache::publish),
         route(GetClosure, closure_cache::manifest),

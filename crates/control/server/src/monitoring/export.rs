@@ -33,7 +33,7 @@ pub(super) async fn run(app: &App) {
         let state = app.group.state().await;
         let mut delay = Duration::from_secs(1);
         if let Some((spec, collector)) =
-            state.spec.as_deref().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))
+            state.spec_unless_standby().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))
         {
             let exported = Export { app, state: &state, spec, collector }.all().await;
             if std::mem::replace(&mut has_failed, exported.is_err()) != has_failed {

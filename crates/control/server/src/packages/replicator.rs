@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use icefield_api::ClosureManifest;
 use icefield_cache::{DirectoryError, Packages, PathHash, Source, StoreDir, StorePath, manifest_narinfos};
 use icefield_client::Http;
+use icefield_cluster::State;
 use icefield_raft::{Group, MemberInfo, blocking};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -74,7 +75,7 @@ impl PackageReplicator {
         loop {
             changes.borrow_and_update();
             let requested = requests.borrow_and_update().clone();
-            let needed = self.needed().await;
+            let needed = named_by(&*self.group.state().await);
             let mut failed = false;
             for hash in needed.iter().map(StorePath::hash).chain(requested) {
                 failed |= !self.ensure(hash).await;
@@ -110,13 +111,6 @@ impl PackageReplicator {
             // Explicit requests skip the delay, because a client is waiting.
             let _ = timeout(Self::MIN_INTERVAL, requests.changed()).await;
         }
-    }
-
-    /// Returns the packages that the state names.
-    async fn needed(&self) -> Vec<StorePath> {
-        let state = self.group.state().await;
-        let dir = StoreDir::packages();
-        state.packages().into_iter().filter_map(|path| dir.path(path.as_str()).ok()).collect()
     }
 
     /// Reads the manifest in a package; `None` if this server lacks it.
@@ -155,9 +149,7 @@ impl PackageReplicator {
         if self.packages.has(hash) {
             return true;
         }
-        let url = |info: MemberInfo| format!("{}/v1/packages", info.member.api);
-        let sources = self.others().map(|info| Source::new(url(info), self.http.clone()).with_query("stale=true"));
-        match self.packages.fetch(hash, sources.collect()).await {
+        match self.packages.fetch(hash, self.sources()).await {
             Ok(true) => {
                 tracing::info!(%hash, "fetched a package from another server");
                 self.arrived.send_replace(());
@@ -172,6 +164,38 @@ impl PackageReplicator {
                 false
             }
         }
+    }
+
+    fn sources(&self) -> Vec<Source> {
+        let url = |info: MemberInfo| format!("{}/v1/packages", info.member.api);
+        self.others().map(|info| Source::new(url(info), self.http.clone()).with_query("stale=true")).collect()
+    }
+
+    /// Fetches all packages that `state` needs to this server, and returns them. Those that no server has are left out: they were lost
+    /// before, as in a restore from a file.
+    ///
+    /// # Errors
+    /// A package is not here, and a server that may have it does not respond.
+    pub(crate) async fn gather(&self, state: &State) -> io::Result<BTreeSet<StorePath>> {
+        let mut all = self.fetch_existing(named_by(state)).await?;
+        let manifests = state.closures.values().map(|closure| closure.manifest.clone()).collect();
+        let parts = self.parts(&manifests).await?;
+        all.extend(self.fetch_existing(Vec::from_iter(parts)).await?);
+        Ok(all)
+    }
+
+    async fn fetch_existing(&self, packages: Vec<StorePath>) -> io::Result<BTreeSet<StorePath>> {
+        let mut existing = BTreeSet::new();
+        for package in packages {
+            let hash = package.hash();
+            let failed = |error| io::Error::other(format!("cannot fetch package {hash} from another server: {error}"));
+            if self.packages.has(hash) || self.packages.fetch(hash, self.sources()).await.map_err(failed)? {
+                existing.insert(package);
+            } else {
+                tracing::warn!(%hash, "no server has this package");
+            }
+        }
+        Ok(existing)
     }
 
     async fn collect_garbage(&self, needed: Vec<StorePath>) {
@@ -228,4 +252,10 @@ impl PackageReplicator {
         let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
         response.is_ok_and(|response| response.status().is_success())
     }
+}
+
+/// Returns the packages that the state names.
+fn named_by(state: &State) -> Vec<StorePath> {
+    let dir = StoreDir::packages();
+    state.packages().into_iter().filter_map(|path| dir.path(path.as_str()).ok()).collect()
 }

@@ -9,7 +9,7 @@ use icefield_client::{Client, ClientError, Http};
 use icefield_cluster::state::{Grant, KeyRecord, SecretStep};
 use icefield_cluster::{Command, State};
 use icefield_raft::{Group, Leader, ProposeError};
-use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
+use icefield_secrets::{ClusterKey, PublicKey, RecoveryKey, Sealed, ServerKey, VaultError};
 use icefield_spec::SecretVersion;
 
 use super::KeyFile;
@@ -48,6 +48,16 @@ impl SecretStore {
         ClusterKey::granted(&self.key, &grant.sealed).map(Some)
     }
 
+    /// Returns the recovery key.
+    ///
+    /// # Errors
+    /// This server does not have the cluster key, or there is none yet.
+    pub(crate) fn recovery_key(&self, state: &State) -> Result<RecoveryKey, VaultError> {
+        let (record, key) =
+            state.secrets.key.as_ref().zip(self.cluster_key(state)?).ok_or(VaultError::DecryptionFailed)?;
+        record.recovery.recovery_key(&key)
+    }
+
     /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
     /// usable one. If no server of `member_names` has the current key any more, it returns such a step, too: then all secrets
     /// are lost, and the step removes them.
@@ -61,7 +71,7 @@ impl SecretStore {
             return Ok(None);
         }
         let key = ClusterKey::generate()?;
-        let record = self.record(&key, [(self.server.clone(), self.key.public())])?;
+        let record = self.record(&key, &RecoveryKey::generate()?, [(self.server.clone(), self.key.public())])?;
         let before = state.secrets.key.as_ref().map(|record| record.id.clone());
         Ok(Some(SecretStep::Key {
             before,
@@ -75,6 +85,7 @@ impl SecretStore {
     fn record(
         &self,
         key: &ClusterKey,
+        recovery_key: &RecoveryKey,
         servers: impl IntoIterator<Item = (String, PublicKey)>,
     ) -> Result<KeyRecord, VaultError> {
         let grant = |(server, public): (String, PublicKey)| {
@@ -82,7 +93,7 @@ impl SecretStore {
             Ok((server, Grant { public, sealed }))
         };
         let granted = servers.into_iter().map(grant).collect::<Result<_, VaultError>>()?;
-        Ok(KeyRecord { id: key.id().clone(), granted })
+        Ok(KeyRecord { id: key.id().clone(), granted, recovery: recovery_key.envelope(key)? })
     }
 
     /// Returns the step that does what is `due`.
@@ -103,7 +114,8 @@ impl SecretStore {
             KeyTask::Change => {
                 let next = ClusterKey::generate()?;
                 let members = secrets.servers.iter().filter(|(server, _)| member_names.contains(*server));
-                let record = self.record(&next, members.map(|(server, public)| (server.clone(), public.clone())))?;
+                let members = members.map(|(server, public)| (server.clone(), public.clone()));
+                let record = self.record(&next, &self.recovery_key(state)?, members)?;
                 let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
                 for (id, record) in &secrets.records {
                     for (number, version) in &record.versions {
@@ -252,6 +264,7 @@ mod tests {
         assert_eq!(two.cluster_key(&state).unwrap().unwrap().id(), key.id());
         assert_eq!(due(&state, &both), None);
 
+        let recovery_key = one.recovery_key(&state).unwrap();
         let left = names(&["s2"]);
         assert_eq!(due(&state, &left), Some(KeyTask::Change));
         let change = two.step(&state, &left, KeyTask::Change).unwrap().unwrap();
@@ -260,6 +273,8 @@ mod tests {
         assert!(one.cluster_key(&state).is_err(), "the one that left has the new key not");
         let next = two.cluster_key(&state).unwrap().unwrap();
         assert_ne!(next.id(), key.id());
+        let recovered = state.secrets.key.as_ref().unwrap().recovery.cluster_key(&recovery_key).unwrap();
+        assert_eq!(recovered.id(), next.id(), "the recovery key outlives the rotation");
         let (_, version) = state.secrets.version(SecretVersion::new(1)).unwrap();
         assert_eq!(next.open("db", &version.sealed).unwrap().reveal(), b"hunter2");
         assert!(key.open("db", &version.sealed).is_err());

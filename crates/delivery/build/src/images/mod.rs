@@ -129,6 +129,7 @@ fn get(
             watched.push(sources.directory.join(archive));
             layout::read_archive(&store, &crate::packages::within(sources.directory, archive)?)
         }
+        Image::DockerfileText { dockerfile } => podman::build_text(&store, dockerfile, sources),
         Image::Dockerfile(dockerfile) => podman::build(&store, dockerfile, sources, watched),
         Image::Nix { .. } => Err(CommandError::new("a closure has no image")),
     }

@@ -59,6 +59,22 @@ pub(super) fn build(
     built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
 }
 
+/// Builds the Dockerfile `text` in a context without other files.
+pub(super) fn build_text(
+    store: &ImageStore<'_>,
+    text: &str,
+    sources: &ImageSources<'_>,
+) -> Result<StoredImage, CommandError> {
+    // Messages call the image by the name of its context.
+    let dockerfile =
+        Dockerfile { context: "dockerfile_text()".into(), file: None, target: None, args: BTreeMap::new() };
+    let project = store.scratch()?;
+    let context = project.path().join(&dockerfile.context);
+    fs::create_dir(&context)?;
+    fs::write(context.join("Dockerfile"), text)?;
+    build(store, &dockerfile, &ImageSources { directory: project.path(), ..*sources }, &mut Vec::new())
+}
+
 /// Imports an image from the user's Podman storage.
 pub(super) fn import_local(
     store: &ImageStore<'_>,

@@ -198,7 +198,7 @@ fn image_sources(container: &Container) -> Vec<String> {
             let defaults = ["Containerfile", "Dockerfile"].map(|name| format!("{}/{name}", build.context));
             build.file.iter().cloned().chain(defaults).collect()
         }
-        Image::Registry(_) | Image::Nix { .. } => Vec::new(),
+        Image::Registry(_) | Image::DockerfileText { .. } | Image::Nix { .. } => Vec::new(),
     }
 }
 

@@ -4,6 +4,7 @@
 //! [`Packages`] stores the archives that users upload and that servers and nodes distribute. [`UnpackedPackages`] holds the extracted ones
 //! that run on this node.
 
+mod backup;
 mod closures;
 mod receive;
 mod unpack;

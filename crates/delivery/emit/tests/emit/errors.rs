@@ -160,7 +160,7 @@ fn runtime_only_files_and_unsupported_secrets() {
     let secret = error_for(Target::Nix, |spec| {
         let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
         unit.run = Run::Nixos(Box::default());
-        unit.secret_env.insert("KEY".into(), name("key"));
+        unit.secret_env.insert("KEY".into(), icefield_spec::SecretVariable::Plain(name("key")));
     });
     assert_snapshot!(secret, @"service web of kind nixos has secrets in env, which only processes and containers support");
 }

@@ -83,7 +83,8 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
 #[test]
 fn a_job_starts_after_its_volumes_are_mounted() {
     let mut spec = shop(false);
-    let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
+    let source =
+        VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4(), size: None };
     let volume = Volume { source, ..Volume::default() };
     spec.jobs.get_mut("migrate").expect("it is declared").unit.volumes.insert(name("db"), volume);
     let tree = emit(Target::Systemd, &spec, &plans(&spec)).expect("the shop can be written");
@@ -148,7 +149,7 @@ fn secrets_are_referenced_by_path_only() {
     let (mut spec, mut plans) = one(&Default::default(), &[]);
     let secret = "key".parse().expect("a name");
     let unit = &mut spec.services.get_mut("s").expect("it is declared").unit;
-    unit.secret_env.insert("KEY".into(), secret);
+    unit.secret_env.insert("KEY".into(), icefield_spec::SecretVariable::Plain(secret));
     let revision = unit.revision();
     for (replica, planned) in &mut plans[0].replicas {
         assert_eq!(replica.service, "s");

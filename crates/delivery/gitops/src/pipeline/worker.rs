@@ -13,10 +13,11 @@ use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::ProjectFiles;
 use icefield_lang::TeamContext;
 use icefield_nix::{Nix, is_needed};
-use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
+use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, ServiceName, Spec, StorePath, Unit, Vmm};
 use serde::{Deserialize, Serialize};
 
-use crate::{Proposal, flake_machine, propose};
+use crate::flake_machine::FlakeMachine;
+use crate::{Proposal, propose};
 
 /// The binary cache directory under `/tmp` that closures are exported to.
 pub(super) const CLOSURES_DIR: &str = "closures";
@@ -147,7 +148,11 @@ fn evaluate(
                 "found flake.nix: nixosConfigurations.{branch} becomes the virtual machine {}/{name}",
                 team.namespace
             ));
-            flake_machine(&name, branch.as_str(), policy)
+            let namespace = &team.namespace;
+            let applied =
+                team.applied.services.get(&ServiceName::new(Some(namespace), &name)).map(|service| &service.unit);
+            let machine = FlakeMachine { namespace, name: &name, configuration: branch.as_str(), policy, applied };
+            machine.starlark(&evaluator.project(directory))?
         }
         Proposal::Application { found, starlark } => {
             listener.note(&format!(

@@ -54,7 +54,8 @@ impl Writer<'_> {
         };
         let (files, modules) = service_modules(&machine.modules);
         let has_store_disk = machine.vm.vmm == Vmm::Firecracker;
-        let body = format!("icefield.guest ({nixos}) {modules} {{ hasStoreDisk = {has_store_disk}; }}");
+        let settings = format!("{{ hasStoreDisk = {has_store_disk}; isPersistent = {}; }}", machine.persistent);
+        let body = format!("icefield.guest ({nixos}) {modules} {settings}");
         Ok(self.with_embedded_modules(files, what, system, &body))
     }
 

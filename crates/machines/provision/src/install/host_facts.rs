@@ -10,6 +10,7 @@ use icefield_spec::Timestamp;
 use ring::digest::{Context, SHA256, digest};
 
 use super::replace::ROLLBACK_TIMER;
+use super::restore::MARKER;
 use super::{AGENT_DATA, PACKAGED_BINARY, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
 use crate::system::Context as _;
 
@@ -79,6 +80,8 @@ pub struct HostFacts {
     pub server: Option<String>,
     /// True if that server has been a Raft member. An interrupted installation may have left only a certificate.
     pub server_has_state: bool,
+    /// True if an installation has restored that state from a backup.
+    pub server_was_restored: bool,
     /// True if that server has exited because it was removed from its cluster.
     pub server_was_removed: bool,
     /// The CAs that the server trusts.
@@ -93,6 +96,8 @@ pub struct HostFacts {
     pub node_bundle: Option<Bundle>,
     /// The Debian packages of the programs that the cluster network needs, and that the host lacks.
     pub missing_packages: Vec<String>,
+    /// True if the host has restic, which backups need.
+    pub has_restic: bool,
     /// The unit file hashes of running units whose binary has not been replaced since they started.
     pub(super) running: Vec<String>,
     /// True if an upgrade is neither committed nor rolled back yet.
@@ -122,6 +127,7 @@ impl HostFacts {
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
             [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
             [ -f {SERVER_DATA}/server.json ] && echo state=
+            [ -f {SERVER_DATA}/{MARKER} ] && echo restored=
             [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
             echo "certificate=$(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' {AGENT_DATA}/identity.pem 2>/dev/null | tr '\n' '|')"
             [ "$(systemctl show -P ExecMainStatus {server} 2>/dev/null)" = 5 ] && echo removed=
@@ -133,6 +139,7 @@ impl HostFacts {
             need nft nftables; need wg wireguard-tools; need conntrack conntrack
             [ -d /sys/module/wireguard ] || modprobe -qn wireguard 2>/dev/null || need wireguard-go wireguard-go
             echo "missing=$missing"
+            command -v restic >/dev/null && echo restic=
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
@@ -156,6 +163,7 @@ impl HostFacts {
             units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
             server: text("server"),
             server_has_state: facts.contains_key("state"),
+            server_was_restored: facts.contains_key("restored"),
             server_was_removed: facts.contains_key("removed"),
             node: text("node"),
             node_token: facts.get("token").and_then(|id| id.parse().ok()),
@@ -164,6 +172,7 @@ impl HostFacts {
             server_bundle: bundle("server-bundle"),
             missing_packages: text("missing").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
             running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
+            has_restic: facts.contains_key("restic"),
             is_upgrading: facts.contains_key("upgrading"),
         })
     }

@@ -6,12 +6,14 @@ mod host_facts;
 mod nixos;
 mod plan;
 mod replace;
+mod restore;
 mod shell;
 mod unit;
 
 pub use self::host_facts::{HostFacts, Program};
 pub use self::plan::{FirstStart, Installation, Step};
 pub use self::replace::BinaryUpgrade;
+pub use self::restore::BackupSource;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
 pub use self::unit::Unit;
 

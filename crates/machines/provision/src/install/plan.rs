@@ -5,7 +5,7 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, HostFacts, PACKAGED_BINARY, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
+use super::{AGENT_DATA, BackupSource, HostFacts, PACKAGED_BINARY, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
 
 /// The timeout for a server or agent to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;
@@ -33,6 +33,8 @@ pub struct Installation {
     pub servers: Vec<String>,
     /// The binary to install.
     pub program: Program,
+    /// The backup from which its server gets its state.
+    pub restore: Option<BackupSource>,
 }
 
 /// One idempotent installation step.
@@ -44,6 +46,8 @@ pub enum Step {
     CopyBinary,
     /// Creates the server's user.
     CreateUser,
+    /// Writes the server's data directory from a backup.
+    Restore(BackupSource),
     /// Writes a systemd unit file.
     WriteUnit(Unit),
     /// Enables and starts the server.
@@ -59,6 +63,8 @@ pub enum Step {
 pub enum FirstStart {
     /// Bootstrap a new cluster.
     NewCluster,
+    /// Create a CA for the restored state.
+    Restored,
     /// Join with this token.
     Join(JoinToken),
 }
@@ -82,6 +88,7 @@ impl Installation {
         let server = adapt(Unit::for_server(path, &self.name, self.address));
         if self.server && !(keeps_server && facts.server.is_some() && facts.runs(&server)) {
             steps.extend((!self.is_nixos).then_some(Step::CreateUser));
+            steps.extend(self.restore.clone().filter(|_| !facts.server_was_restored).map(Step::Restore));
             steps.extend([Step::WriteUnit(server), Step::StartServer]);
         }
         let git = adapt(Unit::for_git(path, self.address));
@@ -95,11 +102,11 @@ impl Installation {
         steps
     }
 
-    /// Executes a step. `first` is required for the first start of a unit.
+    /// Executes a step, and returns its report for the user, if it has one. `first` is required for the first start of a unit.
     ///
     /// # Errors
     /// The machine is unreachable, or the step fails there.
-    pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
+    pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<Option<String>> {
         if self.is_nixos && *step == Step::CopyBinary {
             nixos::copy_closure(&self.program, shell)?;
         }
@@ -116,12 +123,14 @@ impl Installation {
                 "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
                 install -d -m 711 /var/lib/icefield"
             )),
+            Step::Restore(source) => return source.restore(self, shell).map(Some),
             Step::WriteUnit(unit) => shell.run_with_stdin(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
                     // An interrupted start may have obtained a certificate without becoming a Raft member.
                     None => (format!("FIRST_START=--join {}", self.servers.join(",")), "identity.pem"),
                     Some(FirstStart::NewCluster) => ("FIRST_START=--new-cluster".into(), "admin-token"),
+                    Some(FirstStart::Restored) => (String::new(), "admin-token"),
                     Some(FirstStart::Join(token)) => {
                         (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")
                     }
@@ -134,7 +143,7 @@ impl Installation {
                 shell.run_with_stdin(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
             }
         }
-        .map(drop)
+        .map(|_| None)
     }
 
     /// Returns the command that stops and disables a unit.
@@ -182,6 +191,7 @@ impl fmt::Display for Step {
             Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
             Self::CopyBinary => write!(f, "copy the binary to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
+            Self::Restore(source) => write!(f, "restore the control plane from {}, as a standby", source.target),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
             Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),
             Self::StartGit => write!(f, "enable and start {}", Unit::GIT),

@@ -62,28 +62,30 @@ impl Shell {
     /// # Errors
     /// The machine is unreachable, or the script fails. The error has its messages.
     pub fn run(&self, script: &str) -> io::Result<String> {
-        self.run_on(script, Stdio::null())
+        self.run_on(script, Stdio::null(), TIMEOUT)
     }
 
     /// Runs a script with `text` on stdin, which is safe for secrets.
     pub(super) fn run_with_stdin(&self, script: &str, text: &str) -> io::Result<String> {
-        let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
-        input.write_all(text.as_bytes())?;
-        input.rewind()?;
-        self.run_on(script, input.into())
+        self.run_on(script, in_memory(text)?, TIMEOUT)
+    }
+
+    /// Like [`Self::run_with_stdin`], for a download of any size that detects stalls by itself.
+    pub(super) fn run_without_timeout(&self, script: &str, text: &str) -> io::Result<String> {
+        self.run_on(script, in_memory(text)?, "0")
     }
 
     /// Runs a script with a local file on stdin.
     pub(super) fn send(&self, script: &str, file: &Path) -> io::Result<String> {
-        self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into())
+        self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into(), TIMEOUT)
     }
 
-    fn run_on(&self, script: &str, input: Stdio) -> io::Result<String> {
+    fn run_on(&self, script: &str, input: Stdio, timeout: &str) -> io::Result<String> {
         let script = format!("PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; umask 022\n{script}");
         let as_root =
             format!(r#"s={}; [ "$(id -u)" = 0 ] && exec sh -ec "$s"; exec sudo -n sh -ec "$s""#, quoted(&script));
         let mut command = Command::new("timeout");
-        command.args(["--foreground", TIMEOUT]);
+        command.args(["--foreground", timeout]);
         match self {
             Self::Local => command.args(["sh", "-c", &as_root]),
             Self::Ssh { command: ssh, target } => {
@@ -96,6 +98,13 @@ impl Shell {
         };
         run_with(&mut command, input)
     }
+}
+
+fn in_memory(text: &str) -> io::Result<Stdio> {
+    let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+    input.write_all(text.as_bytes())?;
+    input.rewind()?;
+    Ok(input.into())
 }
 
 /// Shell-quotes a string.

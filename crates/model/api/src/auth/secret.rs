@@ -142,23 +142,6 @@ pub struct ServerKeyRequest {
     pub public: String,
 }
 
-/// A request for the key that decrypts the secrets in a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BackupKeyRequest {
-    /// An X25519 public key, in base64. The response is sealed for the owner of its private key.
-    pub public: String,
-}
-
-/// The backup key, encrypted for the requester.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BackupKeyResponse {
-    /// The schema version of the response.
-    pub schema: u32,
-    /// The key in base64, sealed for the public key in the request; none if there are no secrets yet.
-    pub sealed: Option<String>,
-}
-
 /// The response to a request that succeeded and returns no data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {

@@ -103,6 +103,13 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
+    /// The backup tasks of the node's config.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_BACKUP_TASKS }>"
+    )]
+    pub backups: Vec<crate::BackupReport>,
     /// The log sinks that are failing on this node.
     #[serde(
         default,
@@ -139,6 +146,8 @@ impl Heartbeat {
     pub const MAX_ARCHIVED_LOGS: usize = 256;
     /// The maximum number of copies of volumes that are kept.
     pub const MAX_COPIES: usize = 256;
+    /// The maximum number of reports of backup tasks that are kept.
+    pub const MAX_BACKUP_TASKS: usize = 20;
     /// The maximum number of failing log sinks that are kept.
     pub const MAX_LOG_SINKS: usize = 64;
 
@@ -168,6 +177,7 @@ impl Heartbeat {
             directory: None,
             inventory: None,
             copies: Vec::new(),
+            backups: Vec::new(),
             log_sinks: Vec::new(),
             clock: None,
             runaway_ppm: None,
@@ -229,6 +239,9 @@ pub struct ReplicaReport {
     /// True if it is in a crash loop. [`Self::state`] is then that of its current process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
+    /// True if it passes its unit's `active` check, and false for a standby. Absent without such a check, or until its result is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active: Option<bool>,
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,

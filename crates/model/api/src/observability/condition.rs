@@ -14,7 +14,7 @@ pub struct Condition {
     /// The condition type.
     pub kind: ConditionKind,
     /// The object that it is about: `cluster`, `server/s1`, `node/n1`, `service/shop/web`, `job/shop/dump`, `volume/shop/db/0`,
-    /// `objective/shop/web/checkout` or `base/edge`.
+    /// `cluster/backups`, `objective/shop/web/checkout` or `base/edge`.
     pub subject: String,
     /// The alert severity of the condition.
     pub severity: Severity,
@@ -42,6 +42,10 @@ pub enum ConditionKind {
     SecretsUnavailable,
     /// The cluster was restored, and its nodes differ from the backup.
     Recovering,
+    /// The cluster was restored on new machines, and has not been promoted.
+    Standby,
+    /// Backups are stored outside the cluster, but only the servers have their key.
+    RecoveryKeyNotExported,
     /// A node's lease has expired.
     NodeLost,
     /// A node sends heartbeats, but cannot be reached at its address.
@@ -60,6 +64,14 @@ pub enum ConditionKind {
     VolumeUnavailable,
     /// A volume takes more space than its declared size.
     VolumeSizeExceeded,
+    /// The last backup has failed.
+    BackupFailed,
+    /// A scheduled backup has not succeeded in time.
+    BackupOverdue,
+    /// The last test restore has failed.
+    BackupVerifyFailed,
+    /// The last restore has failed.
+    RestoreFailed,
     /// A service or job names a service that another team has removed, or a port that it has changed.
     DanglingReference,
     /// Replicas of a service keep crashing.

@@ -47,6 +47,12 @@ pub struct Status {
     /// The jobs, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobStatus>,
+    /// The backups of each local volume in use, by owner and key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<crate::BackupStatus>,
+    /// The backups of the control plane, if it has a target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_backup: Option<crate::ClusterBackupStatus>,
     /// The bases that have a system, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bases: Vec<BaseStatus>,

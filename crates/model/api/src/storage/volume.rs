@@ -51,7 +51,10 @@ pub struct VolumeMoveStatus {
     pub to: Name,
     /// The start time of the volume move, in Unix milliseconds.
     pub since: Timestamp,
-    /// The progress; absent until the other node has begun to copy.
+    /// The time when the replica was told to stop for the last changes, in Unix milliseconds; absent while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<Timestamp>,
+    /// The progress; absent until the other node has begun to copy, and once it has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<CopyProgress>,
 }
@@ -94,6 +97,10 @@ pub enum OrphanReason {
     Detached,
     /// An operator released the volume.
     Released,
+    /// A restore from a backup has replaced it.
+    Replaced,
+    /// A restore has written it, and then failed or was cancelled.
+    RestoreAborted,
     /// Another node has a newer copy.
     Outdated,
     /// A node has reported it, and the cluster has no record of it, as after a restore. It may be the owner's newest data.
@@ -138,7 +145,7 @@ pub struct VolumeMovePreview {
     pub size: Bytes,
     /// The free space on the disk of the other node.
     pub free: Bytes,
-    /// True if the replica runs, and so will be down during the move.
+    /// True if the replica runs, and so will be stopped for the last changes.
     pub runs: bool,
     /// The services and jobs that share the volumes, and so are stopped and moved together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -191,6 +198,8 @@ impl fmt::Display for OrphanReason {
             Self::ScaledDown => "scaled down",
             Self::Detached => "detached",
             Self::Released => "released",
+            Self::Replaced => "replaced by a restore",
+            Self::RestoreAborted => "written by an aborted restore",
             Self::Outdated => "another node has a newer copy",
             Self::Unrecorded => "found on the node, unknown to the cluster",
         })

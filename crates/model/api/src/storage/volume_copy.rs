@@ -21,6 +21,8 @@ pub struct VolumeCopy {
 pub enum CopyState {
     /// The copy is in progress.
     Copying(CopyProgress),
+    /// The copy lacks only the last changes, for which the replica must stop.
+    CaughtUp,
     /// The copy is complete, verified and synced to disk.
     Done,
     /// The copy was aborted.

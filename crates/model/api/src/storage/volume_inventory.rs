@@ -160,8 +160,11 @@ impl VolumeMetadata {
         (present != Some(&wanted)).then_some(wanted)
     }
 
-    /// Returns the metadata that an agent must write before it sends a volume; `None` if it must not send it.
+    /// Returns the metadata that an agent must write before it sends the last changes of a volume; `None` if it must not send them.
     pub fn seal(send: &VolumeSend, stored: Option<&StoredVolume>) -> Option<Self> {
+        if !send.cutover {
+            return None;
+        }
         // The move was aborted, and the original is in use again.
         if stored.and_then(StoredVolume::epoch) >= Some(send.epoch) {
             return None;

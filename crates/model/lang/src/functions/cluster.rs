@@ -16,13 +16,20 @@ pub(crate) static CLUSTER: Function = Function {
                 "None",
                 "How long a node may miss heartbeats before it is marked lost; defaults to 2s.",
             ),
+            optional(
+                "backup",
+                "backup(target = directory_target(\"/mnt/backups\"))",
+                "None",
+                "Backs up the control plane. Its target is also the default target of volumes that have backups.",
+            ),
         ],
         example: "cluster(\"shop\")",
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
         let lease = call.field("lease", lease);
-        call.session.declarations.borrow_mut().set_cluster(call, name, lease);
+        let backup = super::backup::policy(call);
+        call.session.declarations.borrow_mut().set_cluster(call, name, lease, backup);
         Outcome::Nothing
     },
 };

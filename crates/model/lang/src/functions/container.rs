@@ -140,6 +140,19 @@ pub(crate) static DOCKERFILE: Function = Function {
     },
 };
 
+pub(crate) static DOCKERFILE_TEXT: Function = Function {
+    doc: FunctionDoc {
+        name: "dockerfile_text",
+        summary: "Like dockerfile(), from a string and with an empty build context.",
+        parameters: &[positional("text", "\"FROM docker.io/library/alpine\"", "The content of the Dockerfile.")],
+        example: "container(dockerfile_text(\"FROM docker.io/library/alpine\\nRUN apk add curl\"))",
+    },
+    call: |call| {
+        let text = call.field("text", |arg| arg.text());
+        Outcome::component(text.map(|dockerfile| Component::Image(Image::DockerfileText { dockerfile })))
+    },
+};
+
 pub(crate) static ARCHIVE: Function = Function {
     doc: FunctionDoc {
         name: "archive",

@@ -2,7 +2,7 @@ use icefield_spec::{Dependency, Job, Schedule, ServiceName};
 
 use super::rule::rules;
 use super::unit::unit;
-use super::volume::reject_name;
+use super::volume::{VolumeSettings, reject_name};
 use super::{Function, Outcome, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -112,7 +112,7 @@ pub(crate) static CRON: Function = Function {
 };
 
 fn job(call: &mut Call<'_, '_>) -> Job {
-    let (unit, named) = unit(call);
+    let (unit, VolumeSettings { named, backups }) = unit(call);
     if let Some(named) = named.first() {
         let message = format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
         reject_name(call, message, "remove the name".to_owned());
@@ -126,6 +126,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
         backoff: call.field_or("backoff", Job::default_backoff(), |arg| arg.millis()),
         deadline: call.field_or("deadline", Job::default_deadline(), |arg| arg.millis()),
         after: steering::dependencies(call),
+        backups,
         ..Job::new(unit)
     }
 }

@@ -41,6 +41,12 @@ pub(crate) static MICROVM: Function = Function {
                 "None",
                 "The root file system: a file with a raw disk, directory(), or fetch(). Each start gets a fresh copy.",
             ),
+            optional(
+                "persistent",
+                "True",
+                "False",
+                "True to keep a NixOS guest's root file system, with its SSH host keys, on the volume \"state\".",
+            ),
             optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Extra kernel parameters."),
             optional(
                 "ready",
@@ -75,6 +81,7 @@ pub(crate) static MICROVM: Function = Function {
             kernel: call.field("kernel", |arg| boot_file(arg, &from)),
             initrd: call.field("initrd", |arg| boot_file(arg, &from)),
             root: call.field("root", |arg| boot_file(arg, &from)),
+            persistent: call.field_or("persistent", false, |arg| arg.flag()),
             cmdline: call.field_or("cmdline", String::new(), |arg| arg.text()),
             ready: call.field("ready", |arg| arg.text()),
             publish: call.field_or("publish", BTreeMap::new(), published),

@@ -5,7 +5,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::{Component, NixCode};
 use crate::docs::{FunctionDoc, optional, positional};
-use crate::loader::{check_text, resolve};
+use crate::loader::resolve;
 
 pub(crate) static NIX_FILE: Function = Function {
     doc: FunctionDoc {
@@ -71,12 +71,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
         }) else {
             return None;
         };
-        session.record_file(&resolved);
-        let text = session.loader.read(&resolved).and_then(|text| {
-            check_text(&text, session.limits.source)?;
-            Ok(text)
-        });
-        match text {
+        match session.read(&resolved) {
             Ok(text) => {
                 let name = resolved.rsplit('/').next().unwrap_or(&resolved).to_owned();
                 Some(FileText { path: resolved, name, text })

@@ -64,7 +64,7 @@ pub(crate) static NAMESPACE: Function = Function {
 
 fn network_volume(arg: &Arg<'_, '_>) -> Option<VolumeSource> {
     arg.component("a call to nfs() or rbd()", |component| match component {
-        Component::Volume(volume, _) if !volume.source.is_host() => Some(volume.source),
+        Component::Volume(declared) if !declared.volume.source.is_host() => Some(declared.volume.source),
         _ => None,
     })
 }

@@ -33,14 +33,23 @@ pub(crate) static PUSH: Function = Function {
                 "…",
                 "The NixOS options that a pushed flake may not set; by default those for boot loaders, file systems and interfaces.",
             ),
-            optional("vm_cpu", "2", "1", "The CPU of the VM that runs a pushed flake."),
-            optional("vm_memory", "\"1GiB\"", "\"512MiB\"", "The memory of the VM that runs a pushed flake."),
+            optional("vm_cpu", "2", "1", "The default CPU of the VM that runs a pushed flake."),
+            optional("vm_memory", "\"1GiB\"", "\"512MiB\"", "The default memory of the VM that runs a pushed flake."),
             optional(
                 "vm_disk",
                 "\"10GiB\"",
-                "None",
-                "The size of the \"data\" volume of the VM that runs a pushed flake.",
+                "\"4GiB\"",
+                "The default size of the root disk of the VM that runs a pushed flake.",
             ),
+            optional("vm_backup", "True", "False", "True to back up those VMs by default, unless they are on Ceph."),
+            optional(
+                "vm_pool",
+                "\"vms\"",
+                "None",
+                "The Ceph pool for the disks of new VMs, which can then restart on any node. Each namespace may use the images \
+                 NAMESPACE.NAME in it.",
+            ),
+            optional("vm_pool_quota", "\"1TiB\"", "\"100GiB\"", "The total size of each team's images in vm_pool."),
             optional(
                 "vm_ports",
                 "{\"ssh\": 22}",
@@ -65,7 +74,10 @@ pub(crate) static PUSH: Function = Function {
             reserved: call.field_or("reserved", usual.reserved, |arg| arg.items(option)),
             vm_cpu: call.field_or("vm_cpu", usual.vm_cpu, |arg| arg.cpu()),
             vm_memory: call.field_or("vm_memory", usual.vm_memory, |arg| arg.bytes()),
-            vm_disk: call.field("vm_disk", |arg| arg.bytes()),
+            vm_disk: call.field_or("vm_disk", usual.vm_disk, |arg| arg.size()),
+            vm_backup: call.field_or("vm_backup", usual.vm_backup, |arg| arg.flag()),
+            vm_pool: call.field("vm_pool", |arg| arg.text()),
+            vm_pool_quota: call.field_or("vm_pool_quota", usual.vm_pool_quota, |arg| arg.size()),
             vm_ports: call.field_or("vm_ports", usual.vm_ports, port_numbers),
         };
         if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {

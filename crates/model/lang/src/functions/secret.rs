@@ -1,11 +1,12 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::Name;
+use icefield_spec::{Name, SecretVariable};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::component::Component;
-use crate::docs::{FunctionDoc, positional};
+use crate::declarations::Declarations;
+use crate::docs::{FunctionDoc, optional, positional};
 use crate::value::ComponentRef;
 
 pub(crate) static SECRET: Function = Function {
@@ -13,26 +14,79 @@ pub(crate) static SECRET: Function = Function {
         name: "secret",
         summary: "Refers to a secret stored in the cluster with `icefield secret set`. Use it in env, as file content, or as a log sink \
          header.",
-        parameters: &[positional("name", "\"db-password\"", "The secret's name, in the namespace of the service.")],
+        parameters: &[
+            positional("name", "\"db-password\"", "The secret's name, in the namespace of the service."),
+            optional(
+                "generate",
+                "True",
+                "False",
+                "True if the cluster should create a random, URL-safe value unless the secret exists. \
+             This applies to all services and jobs of the config that use the name.",
+            ),
+        ],
         example: "env = {\"DB_PASSWORD\": secret(\"db-password\")}",
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
+        if call.field("generate", |arg| arg.flag()) == Some(true) {
+            call.session.declarations.borrow_mut().generated_secrets.extend(name.clone());
+        }
         Outcome::component(name.map(Component::Secret))
     },
 };
 
+pub(crate) static FORMAT_SECRET: Function = Function {
+    doc: FunctionDoc {
+        name: "format_secret",
+        summary: "A value for env that has a secret within it, such as a connection URL. The secret is inserted as it is, without \
+         percent-encoding.",
+        parameters: &[
+            positional(
+                "format",
+                "\"Bearer {}\"",
+                "The text, with {} for the secret. It may refer to variables like $DB_HOST.",
+            ),
+            positional("secret", "secret(\"token\")", "The secret to insert."),
+        ],
+        example: "env = {\"DATABASE_URL\": format_secret(\"postgresql://app:{}@db/app\", secret(\"db-password\"))}",
+    },
+    call: |call| {
+        let affixes = call.field("format", |arg| {
+            let format = arg.text()?;
+            match format.split_once("{}") {
+                Some((prefix, suffix)) if !suffix.contains("{}") => Some((prefix.to_owned(), suffix.to_owned())),
+                _ => arg.reject("the format must contain {} exactly once", "write it like \"Bearer {}\"".to_owned()),
+            }
+        });
+        let secret = call.field("secret", |arg| arg.component("a call to secret()", secret));
+        let Some(((prefix, suffix), secret)) = affixes.zip(secret) else { return Outcome::Invalid };
+        Outcome::Component(Component::FormattedSecret(SecretVariable::Formatted { prefix, secret, suffix }))
+    },
+};
+
 /// Plain values and secret references by name, as in a service's `env`.
-pub(super) type SecretEntries = (BTreeMap<String, String>, BTreeMap<String, Name>);
+pub(super) type SecretEntries<S> = (BTreeMap<String, String>, BTreeMap<String, S>);
 
 /// The value of a variable or a header.
-enum EntryValue {
+enum EntryValue<S> {
     Text(String),
-    Secret(Name),
+    Secret(S),
 }
 
-/// Reads the argument `env` of a service or a job, or the headers of a log sink.
-pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries> {
+/// Reads the argument `env` of a service or a job.
+pub(super) fn env_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<SecretVariable>> {
+    read_entries(arg, |component| match component {
+        Component::FormattedSecret(variable) => Some(variable),
+        other => secret(other).map(SecretVariable::Plain),
+    })
+}
+
+/// Reads the headers of a log sink.
+pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<Name>> {
+    read_entries(arg, secret)
+}
+
+fn read_entries<S>(arg: &Arg<'_, '_>, secret: fn(Component) -> Option<S>) -> Option<SecretEntries<S>> {
     let entries = arg.entries(|_, value| match ComponentRef::from_value(value.value()) {
         Some(_) => value.component("a string or secret()", secret).map(EntryValue::Secret),
         None => value.text().map(EntryValue::Text),
@@ -56,5 +110,15 @@ pub(super) fn secret(component: Component) -> Option<Name> {
     match component {
         Component::Secret(name) => Some(name),
         _ => None,
+    }
+}
+
+/// Records in each service and job which of its secrets are generated. Templates must have been checked, which finds their secrets.
+pub(crate) fn mark_generated_secrets(Declarations { spec, generated_secrets, .. }: &mut Declarations) {
+    for service in spec.services.values_mut() {
+        service.generated_secrets = &service.unit.secret_names() & generated_secrets;
+    }
+    for job in spec.jobs.values_mut() {
+        job.generated_secrets = &job.unit.secret_names() & generated_secrets;
     }
 }

@@ -2,7 +2,7 @@ use icefield_spec::{Autoscale, Health, Service, Unit, Update};
 
 use super::rule::rules;
 use super::unit::unit;
-use super::volume::named_volume;
+use super::volume::{VolumeSettings, named_volume};
 use super::{Function, Outcome, network, objective, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -93,6 +93,13 @@ pub(crate) static SERVICE: Function = Function {
                 "The liveness check: http(), grpc(), tcp() or command(). A replica that fails it is restarted.",
             ),
             optional(
+                "active",
+                "http(\"/primary\", port = \"http\")",
+                "None",
+                "A check that selects the healthy replicas that get traffic, such as the primary of a database. The others are \
+                 standbys, and stay healthy.",
+            ),
+            optional(
                 "singleton",
                 "True",
                 "False",
@@ -131,7 +138,7 @@ pub(crate) static SERVICE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (unit, named) = unit(call);
+        let (unit, VolumeSettings { named, backups }) = unit(call);
         let daemon = call.field_or("daemon", false, |arg| arg.flag());
         let update = update_strategy(call, &unit);
         let (replicas, autoscale) = replicas(call, daemon);
@@ -143,6 +150,7 @@ pub(crate) static SERVICE: Function = Function {
             rules: rules(call),
             update,
             after: steering::dependencies(call),
+            backups,
             named_volume: named_volume(call, named),
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),

@@ -1,6 +1,6 @@
 use icefield_spec::{Container, ContainerTask, Run};
 
-use super::secret::{SecretEntries, secret_entries};
+use super::secret::{SecretEntries, env_entries};
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::component::Component;
@@ -26,7 +26,7 @@ pub(crate) static TASK: Function = Function {
     call: |call| {
         let name = call.field("name", |arg| arg.name());
         let container = call.field("run", container);
-        let (env, secret_env) = call.field_or("env", SecretEntries::default(), secret_entries);
+        let (env, secret_env) = call.field_or("env", SecretEntries::default(), env_entries);
         let workdir = call.field("workdir", |arg| arg.text());
         let Some((name, container)) = call.if_valid(name.zip(container)) else { return Outcome::Invalid };
         Outcome::Component(Component::Task(Box::new(ContainerTask { name, container, env, secret_env, workdir })))

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Autosize, Bytes, Cpu, Health, MemoryLimit, Name, NamedVolume, NixosContainer, Port, ProcessSettings, RestartPolicy,
-    Run, Stop, SystemUser, Unit,
+    Autosize, Bytes, Cpu, Health, MemoryLimit, Name, NixosContainer, Port, ProcessSettings, RestartPolicy, Run, Stop,
+    SystemUser, Unit,
 };
 
 use super::auto;
@@ -14,8 +14,8 @@ use super::process::process;
 use super::resource::resources;
 use super::restart::restart;
 use super::run::{format_list, words};
-use super::secret::{SecretEntries, secret_entries};
-use super::volume::{Volumes, volumes};
+use super::secret::{SecretEntries, env_entries};
+use super::volume::{VolumeSettings, Volumes, volumes};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
@@ -92,20 +92,25 @@ pub(super) const STOP: ParameterDoc =
 pub(super) const STOP_GRACE: ParameterDoc =
     optional("stop_grace", "\"10s\"", "\"10s\"", "The termination grace period between the stop signal and SIGKILL.");
 
-/// Reads the unit from the arguments of a service or a job, and the names of its data. Parameters that one of these functions lacks
+/// Reads the unit from the arguments of a service or a job, and the settings of its volumes. Parameters that one of these functions lacks
 /// get their defaults.
-pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
+pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
     // A harmless command replaces a missing or invalid one, so that the other arguments can be checked.
     let nothing = Run::Exec { command: vec!["true".into()] };
     let run = call.field_or("run", nothing, run);
-    let (memory, stop_grace) = match run {
+    let (memory, stop_grace) = match &run {
+        Run::Microvm(machine) if machine.persistent => {
+            (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE)
+        }
         Run::Nixos(_) => (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE),
         _ => (Bytes::new(64 << 20), Unit::default_stop_grace()),
     };
     let (cpu, memory, autosize) = size(call, memory);
-    let (texts, secret_env) = call.field_or("env", SecretEntries::default(), secret_entries);
-    let Volumes { mut volumes, named } = call.field_or("volumes", Volumes::default(), volumes);
-    if matches!(&run, Run::Nixos(system) if !system.ephemeral) {
+    let (texts, secret_env) = call.field_or("env", SecretEntries::default(), env_entries);
+    let Volumes { mut volumes, settings } = call.field_or("volumes", Volumes::default(), volumes);
+    if matches!(&run, Run::Nixos(system) if !system.ephemeral)
+        || matches!(&run, Run::Microvm(machine) if machine.persistent)
+    {
         volumes.entry(Name::new(NixosContainer::STATE_VOLUME).expect("it is a valid name")).or_default();
     }
     let unit = Unit {
@@ -123,6 +128,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
         uses: call.field_or("uses", Vec::new(), |arg| arg.items(|item| item.service_name().map(Into::into))),
         health: call.field("health", health),
         liveness: call.field("liveness", health),
+        active: call.field("active", health),
         singleton: call.field_or("singleton", false, |arg| arg.flag()),
         restart: call.field_or("restart", RestartPolicy::default(), restart),
         drain: call.field_or("drain", Unit::default_drain(), |arg| arg.millis()),
@@ -130,7 +136,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, Vec<NamedVolume>) {
         stop_grace: call.field_or("stop_grace", stop_grace, |arg| arg.millis()),
         ..Unit::new(run, cpu, memory)
     };
-    (unit, named)
+    (unit, settings)
 }
 
 /// Reads the CPU and the memory, each of which is an amount or `auto()`.

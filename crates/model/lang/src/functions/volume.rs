@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Name, NamedVolume, Volume, VolumeSource};
+use icefield_spec::{BackupPolicy, Name, NamedVolume, Volume, VolumeSource};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::component::Component;
+use crate::component::{Component, DeclaredVolume};
 use crate::docs::{FunctionDoc, optional, positional};
 use crate::report::Report;
 
@@ -33,6 +33,12 @@ pub(crate) static VOLUME: Function = Function {
                 "None",
                 "All replicas and jobs of the namespace that give this name use one volume, and run on its node.",
             ),
+            optional(
+                "backup",
+                "True",
+                "False",
+                "True for daily backups, or a backup() with a schedule, retention and target.",
+            ),
         ],
         example: "volumes = {\"data\": volume(size = \"10GiB\")}",
     },
@@ -41,7 +47,8 @@ pub(crate) static VOLUME: Function = Function {
         let name = call.field("name", |arg| arg.name());
         let shared = call.field("shared", |arg| arg.name());
         let volume = Volume { size, shared, ..Volume::default() };
-        Outcome::component(call.broken.is_empty().then_some(Component::Volume(volume, name)))
+        let backup = super::backup::policy(call);
+        Outcome::component(call.broken.is_empty().then_some(Component::Volume(DeclaredVolume { volume, name, backup })))
     },
 };
 
@@ -75,7 +82,13 @@ pub(crate) static RBD: Function = Function {
          have released it.",
         parameters: &[
             positional("pool", "\"data\"", "The Ceph pool."),
-            positional("image", "\"db\"", "The image. It must exist and have a file system."),
+            positional("image", "\"db\"", "The image."),
+            optional(
+                "size",
+                "\"10GiB\"",
+                "None",
+                "Creates and formats the image on first use, and grows it later. Without a size, it must exist and have a file system.",
+            ),
             optional("filesystem", "\"xfs\"", "\"ext4\"", "The file system type of the RBD image."),
         ],
         example: "volumes = {\"data\": rbd(\"data\", \"db\")}",
@@ -84,21 +97,28 @@ pub(crate) static RBD: Function = Function {
         let pool = call.field("pool", |arg| arg.text());
         let image = call.field("image", |arg| arg.text());
         let filesystem = call.field_or("filesystem", VolumeSource::ext4(), |arg| arg.text());
+        let size = call.field("size", |arg| arg.size());
         let given = call.if_valid(pool.zip(image));
-        volume_of(given.map(|(pool, image)| VolumeSource::Rbd { pool, image, filesystem }))
+        volume_of(given.map(|(pool, image)| VolumeSource::Rbd { pool, image, filesystem, size }))
     },
 };
 
 fn volume_of<'v>(source: Option<VolumeSource>) -> Outcome<'v> {
-    Outcome::component(source.map(|source| Component::Volume(Volume { source, ..Volume::default() }, None)))
+    Outcome::component(source.map(|source| Component::Volume(Volume { source, ..Volume::default() }.into())))
 }
 
 /// The argument `volumes` of a service or a job.
 #[derive(Default)]
 pub(super) struct Volumes {
     pub(super) volumes: BTreeMap<Name, Volume>,
-    /// The named volumes.
+    pub(super) settings: VolumeSettings,
+}
+
+/// The settings of volumes that are not part of the unit, so that changing them restarts nothing.
+#[derive(Default)]
+pub(super) struct VolumeSettings {
     pub(super) named: Vec<NamedVolume>,
+    pub(super) backups: BTreeMap<Name, BackupPolicy>,
 }
 
 /// Reads the argument `volumes`.
@@ -108,9 +128,10 @@ pub(super) fn volumes(arg: &Arg<'_, '_>) -> Option<Volumes> {
         name.zip(volume(value))
     })?;
     let mut read = Volumes::default();
-    for (_, (volume, (declared, name))) in entries {
-        read.named.extend(name.map(|name| NamedVolume { volume: volume.clone(), name }));
-        read.volumes.insert(volume, declared);
+    for (_, (key, DeclaredVolume { volume, name, backup })) in entries {
+        read.settings.named.extend(name.map(|name| NamedVolume { volume: key.clone(), name }));
+        read.settings.backups.extend(backup.map(|policy| (key.clone(), *policy)));
+        read.volumes.insert(key, volume);
     }
     Some(read)
 }
@@ -133,12 +154,12 @@ pub(super) fn reject_name(call: &Call<'_, '_>, message: String, help: String) {
     call.session.report(Report::new(call.location(call.step("volumes")), message).help(help));
 }
 
-fn volume(arg: &Arg<'_, '_>) -> Option<(Volume, Option<Name>)> {
+fn volume(arg: &Arg<'_, '_>) -> Option<DeclaredVolume> {
     if arg.value().unpack_str().is_some() || arg.value().get_type() == "int" {
-        return Some((Volume { size: Some(arg.size()?), ..Volume::default() }, None));
+        return Some(Volume { size: Some(arg.size()?), ..Volume::default() }.into());
     }
     arg.component("volume(), nfs(), rbd() or a size like \"10GiB\"", |component| match component {
-        Component::Volume(volume, name) => Some((volume, name)),
+        Component::Volume(declared) => Some(declared),
         _ => None,
     })
 }

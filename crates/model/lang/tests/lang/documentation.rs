@@ -88,7 +88,12 @@ fn every_default_means_the_same_as_nothing() {
             let arguments = function.parameters.iter().filter_map(|parameter| match parameter.default {
                 None => Some(format!("{} = {}", parameter.name, parameter.kind)),
                 // Without `run`, the call only refers to a job. Without a cloud, a pool needs its size.
-                Some(_) if matches!((function.name, parameter.name), ("job", "run") | ("pool", "cpu" | "memory")) => {
+                Some(_)
+                    if matches!(
+                        (function.name, parameter.name),
+                        ("job", "run") | ("dump", "restore") | ("pool", "cpu" | "memory")
+                    ) =>
+                {
                     Some(format!("{} = {}", parameter.name, parameter.kind))
                 }
                 Some(default) if defaults && default != "…" => Some(format!("{} = {default}", parameter.name)),
@@ -108,6 +113,9 @@ fn every_default_means_the_same_as_nothing() {
                 }
                 "near" => format!("service(\"web\", run = exec([\"true\"]), affinity = [{call}])"),
                 "volume" => format!("service(\"web\", run = exec([\"true\"]), volumes = {{\"data\": {call}}})"),
+                "backup" => {
+                    format!("job(\"j\", run = exec([\"true\"]), volumes = {{\"data\": volume(backup = {call})}})")
+                }
                 "balance" => format!("placement(balance = [{call}])"),
                 "cron" => format!("job(\"report\", run = exec([\"true\"]), schedule = {call})"),
                 "allow" => format!("mesh()\n{call}"),

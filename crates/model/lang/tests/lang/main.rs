@@ -4,5 +4,6 @@ mod common;
 mod documentation;
 mod errors;
 mod language;
+mod library;
 mod properties;
 mod scale;

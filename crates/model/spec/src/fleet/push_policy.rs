@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Bytes, Cpu, Millis, Name, NixModule};
+use crate::{Bytes, Cpu, Millis, Name, NixModule, VolumeSource};
 
 /// Quotas and limits for `git push` and GitOps deployments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,13 +28,19 @@ pub struct PushPolicy {
     pub customise: Option<NixModule>,
     /// The NixOS options that a pushed flake may not set.
     pub reserved: Vec<String>,
-    /// The CPU time of a flake's machine.
+    /// The default CPU time of a flake's machine.
     pub vm_cpu: Cpu,
-    /// The memory of a flake's machine.
+    /// The default memory of a flake's machine.
     pub vm_memory: Bytes,
-    /// The size of the volume `data` of a flake's machine, if it gets one.
+    /// The default size of the root disk of a flake's machine.
+    pub vm_disk: Bytes,
+    /// True if machines on local disks are backed up by default.
+    pub vm_backup: bool,
+    /// The Ceph pool for the root disks of new machines. Each namespace may use the images `NAMESPACE.NAME` in it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub vm_disk: Option<Bytes>,
+    pub vm_pool: Option<String>,
+    /// The maximum total size of the images that one team declares in that pool.
+    pub vm_pool_quota: Bytes,
     /// The ports of a flake's machine that can be reached from outside, with their numbers in the guest.
     pub vm_ports: BTreeMap<Name, u16>,
 }
@@ -43,6 +49,16 @@ impl PushPolicy {
     /// The default of [`Self::reserved`]: the options by which a guest boots and reaches its network.
     pub const DEFAULT_RESERVED_OPTIONS: [&str; 5] =
         ["boot.loader", "fileSystems", "swapDevices", "networking.interfaces", "networking.defaultGateway"];
+
+    /// Returns the size of `source` if it is an image of `namespace` in [`Self::vm_pool`], which needs no other grant.
+    pub fn own_image_size(&self, namespace: &str, source: &VolumeSource) -> Option<Bytes> {
+        let VolumeSource::Rbd { pool, image, filesystem, size } = source else { return None };
+        // Names contain no dots, so no namespace can spell an image of another.
+        let (owner, name) = image.split_once('.')?;
+        let is_own = self.vm_pool.as_ref() == Some(pool) && owner == namespace && Name::new(name).is_ok();
+        // Another driver could take the contents of the tenant's files for a file system.
+        size.filter(|_| is_own && filesystem == "ext4")
+    }
 }
 
 impl Default for PushPolicy {
@@ -60,7 +76,10 @@ impl Default for PushPolicy {
             reserved: Self::DEFAULT_RESERVED_OPTIONS.map(str::to_owned).into(),
             vm_cpu: Cpu::from_millis(1_000),
             vm_memory: Bytes::new(512 << 20),
-            vm_disk: None,
+            vm_disk: Bytes::new(4 << 30),
+            vm_backup: false,
+            vm_pool: None,
+            vm_pool_quota: Bytes::new(100 << 30),
             vm_ports: [("ssh", 22), ("http", 80)].into_iter().filter_map(port).collect(),
         }
     }

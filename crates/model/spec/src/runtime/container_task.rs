@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Container, ContainerOptions, Name, Run, Unit};
+use crate::{Container, ContainerOptions, Name, Run, SecretVariable, Unit};
 
 /// A sidecar or an init step. It shares the network, the volumes, the files and the resources of its replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,9 +16,9 @@ pub struct ContainerTask {
     /// Environment variables, instead of the unit's. Their values may refer to the replica's variables as `$NAME`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Environment variables whose values are secrets, with the name of each variable's secret.
+    /// Environment variables whose values contain secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secret_env: BTreeMap<String, Name>,
+    pub secret_env: BTreeMap<String, SecretVariable>,
     /// The working directory, instead of the image's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,

@@ -20,6 +20,11 @@ pub enum Image {
     },
     /// An image that `podman build` makes.
     Dockerfile(Dockerfile),
+    /// An image that `podman build` makes from an empty context.
+    DockerfileText {
+        /// The content of the Dockerfile.
+        dockerfile: String,
+    },
     /// The closure of a program that Nix builds. There is no image at all.
     Nix {
         /// The program's package.

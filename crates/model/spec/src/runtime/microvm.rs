@@ -28,6 +28,9 @@ pub struct Microvm {
     /// The root file system: a package of one file, which is a raw disk, or a package with the files of the root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<Package>,
+    /// True if the root file system of a NixOS guest is on the volume `state` instead of in memory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub persistent: bool,
     /// Extra kernel parameters.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cmdline: String,
@@ -50,6 +53,9 @@ pub struct Microvm {
 }
 
 impl Microvm {
+    /// The key of the volume with a persistent root file system.
+    pub const STATE_VOLUME: &str = crate::NixosContainer::STATE_VOLUME;
+
     /// Returns true if Nix builds the guest, from modules or from a flake's configuration.
     pub fn is_nixos(&self) -> bool {
         !self.modules.is_empty() || self.configuration().is_some()

@@ -89,7 +89,7 @@ impl<'a> Check<'a> {
                 self.suggestion(volume.as_str(), unit.volumes.keys().map(Name::as_str)),
             ),
             Reference::Env(variable) if unit.secret_env.contains_key(variable) => {
-                let secret = unit.secret_env[variable].as_str().replace('-', "_");
+                let secret = unit.secret_env[variable].secret().as_str().replace('-', "_");
                 (format!("{variable:?} is a secret"), Some(format!("write secrets.{secret}")))
             }
             Reference::Env(variable) if !unit.env.contains_key(variable) => {

@@ -28,6 +28,7 @@ impl<'a> Check<'a> {
         self.rules(&path, &service);
         self.affinity(&path, name, &job.rules);
         self.job_limits(&path, job);
+        self.backups(name, &job.unit, &job.backups);
         if let Some(Err(error)) = job.schedule.as_ref().map(|schedule| schedule.timetable()) {
             let help = (!self.problems.is_full()).then(|| error.help());
             self.report(format!("{path}.schedule"), error.to_string()).help = help;
@@ -37,7 +38,7 @@ impl<'a> Check<'a> {
 
     /// Reports fields that a job's unit cannot have.
     fn job_unit(&mut self, path: &str, unit: &Unit) {
-        if unit.health.is_some() || unit.liveness.is_some() {
+        if unit.health.is_some() || unit.liveness.is_some() || unit.active.is_some() {
             let message = "a job cannot have a health check: it succeeds when it exits with code 0";
             self.report(format!("{path}.health"), message);
         }

@@ -138,7 +138,7 @@ impl<'a> Check<'a> {
 }
 
 /// True if the text is a host and a port, or without `needs_port` perhaps a host alone.
-fn is_address(text: &str, needs_port: bool) -> bool {
+pub(super) fn is_address(text: &str, needs_port: bool) -> bool {
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0) && !port.starts_with('+');
     match text.rsplit_once(':') {
         // The last colon of an address like "[::1]" is within it.

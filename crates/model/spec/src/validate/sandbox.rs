@@ -63,6 +63,7 @@ impl Check<'_> {
                     self.report(at, format!("invalid build argument name {name:?}"));
                 }
             }
+            Image::DockerfileText { .. } => {}
             Image::Nix { nix } => self.nix_source(at, nix),
         }
         if container.credentials.is_some() && !matches!(container.image, Image::Registry(_)) {
@@ -160,6 +161,12 @@ impl Check<'_> {
         if machine.bridge.is_some() && !unit.ports.is_empty() {
             self.report(&at, "a microVM on a bridge cannot have ports: the cluster does not know its address").help =
                 Some("remove ports, and use a command as the health check".into());
+        }
+        if machine.persistent && !machine.is_nixos() {
+            self.report(&at, "only a NixOS guest can have a persistent root").help =
+                Some("remove persistent, and keep the data in a volume".into());
+        } else if machine.persistent && !unit.volumes.contains_key(Microvm::STATE_VOLUME) {
+            self.report(&at, "a persistent guest needs the volume \"state\"");
         }
         if machine.vm.snapshot {
             self.report(&at, "only a container with isolation = \"vm\" can start from a snapshot");

@@ -47,6 +47,11 @@ impl<'a> Check<'a> {
             }
             self.text(&at, value, &known, unit);
         }
+        for (variable, value) in &unit.secret_env {
+            for text in value.affixes() {
+                self.text(&format!("{path}.secret_env.{variable}"), text, &known, unit);
+            }
+        }
     }
 
     pub(super) fn variable_name(&mut self, at: &str, variable: &str, unit: &Unit) {
@@ -101,6 +106,9 @@ impl<'a> Check<'a> {
         }
         if let Some(health) = &unit.health {
             self.health(&format!("{path}.health"), unit, health);
+        }
+        if let Some(active) = &unit.active {
+            self.health(&format!("{path}.active"), unit, active);
         }
         if let Some(liveness) = &unit.liveness {
             self.health(&format!("{path}.liveness"), unit, liveness);

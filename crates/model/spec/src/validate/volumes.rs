@@ -60,13 +60,34 @@ impl Check<'_> {
                         Some("write them with commas and no spaces, like \"vers=4.2,hard\"".into());
                 }
             }
-            VolumeSource::Rbd { pool, image, filesystem } => {
+            VolumeSource::Rbd { pool, image, filesystem, size } => {
+                if image.contains(VolumeSource::RBD_DRAFT_INFIX) {
+                    self.report(at, format!("image names with {:?} are reserved", VolumeSource::RBD_DRAFT_INFIX));
+                }
+                if let Some(size) = size {
+                    self.new_rbd_image(at, filesystem, *size);
+                }
                 for (what, text) in [("a pool", pool), ("an image", image), ("a file system", filesystem)] {
                     if !part(text) {
                         self.report(at, format!("{text:?} is not a valid name for {what}"));
                     }
                 }
             }
+        }
+    }
+
+    fn new_rbd_image(&mut self, at: &str, filesystem: &str, size: Bytes) {
+        let min_size = match filesystem {
+            "ext4" => Bytes::new(16 << 20),
+            "xfs" => Bytes::new(300 << 20),
+            _ => {
+                self.report(at, format!("cannot create an image with the file system {filesystem:?}")).help =
+                    Some("use \"ext4\" or \"xfs\", or remove size and create the image yourself".into());
+                return;
+            }
+        };
+        if size < min_size {
+            self.report(at, format!("an image with {filesystem} needs a size of at least {min_size}"));
         }
     }
 

@@ -1,7 +1,9 @@
+use std::collections::{BTreeMap, BTreeSet};
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Dependency, Millis, Name, Revision, Rules, Schedule, Service, Unit};
+use crate::{BackupPolicy, Dependency, Millis, Name, Revision, Rules, Schedule, Service, Unit};
 
 /// A program that runs to completion: once for each revision of its unit, or on a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +35,12 @@ pub struct Job {
     /// The services and jobs that must be done before a run starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
+    /// The secrets of its unit that get a random value at an apply, unless they have one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub generated_secrets: BTreeSet<Name>,
+    /// The backup policies, by the key of their volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<Name, BackupPolicy>,
 }
 
 impl Job {
@@ -70,6 +78,8 @@ impl Job {
             backoff: Self::default_backoff(),
             deadline: Self::default_deadline(),
             after: Vec::new(),
+            generated_secrets: BTreeSet::new(),
+            backups: BTreeMap::new(),
         }
     }
 

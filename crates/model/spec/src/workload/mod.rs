@@ -1,5 +1,7 @@
 //! Services and jobs, and their life cycle.
 
+pub(crate) mod backup;
+pub(crate) mod backup_target;
 pub(crate) mod config_file;
 pub(crate) mod dependency;
 pub(crate) mod http_check;
@@ -8,6 +10,7 @@ pub(crate) mod memory_limit;
 pub(crate) mod probe;
 pub(crate) mod restart_policy;
 pub(crate) mod schedule;
+pub(crate) mod secret_variable;
 pub(crate) mod service;
 pub(crate) mod stop;
 pub(crate) mod unit;

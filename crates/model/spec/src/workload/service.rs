@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allow, Autoscale, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective, Revision, Rules,
-    ServiceDns, ServiceName, Unit, Update,
+    Allow, Autoscale, BackupPolicy, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective,
+    Revision, Rules, ServiceDns, ServiceName, Unit, Update,
 };
 
 /// A long-running, replicated workload.
@@ -40,6 +40,12 @@ pub struct Service {
     /// The services and jobs that must be done before the service starts, and before each of its rollouts proceeds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
+    /// The secrets of its unit that get a random value at an apply, unless they have one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub generated_secrets: BTreeSet<Name>,
+    /// The backup policies, by the key of their volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<Name, BackupPolicy>,
     /// A stable name for the local volumes. Whichever service declares it gets the data, so services can be renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named_volume: Option<NamedVolume>,
@@ -85,6 +91,8 @@ impl Service {
             rules: Rules::default(),
             update: Update::default(),
             after: Vec::new(),
+            generated_secrets: BTreeSet::new(),
+            backups: BTreeMap::new(),
             named_volume: None,
             metrics: None,
             deadline: None,

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, MemoryLimit, Millis, Name, NixosContainer, Port,
-    Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVersion, ServiceRef, Stop, SystemUser,
-    Volume,
+    Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVariable, SecretVersion, ServiceRef,
+    Stop, SystemUser, Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -50,9 +50,9 @@ pub struct Unit {
     /// Environment variables. Their values may refer to the replica's variables as `$NAME`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Environment variables whose values are secrets, with the name of each variable's secret.
+    /// Environment variables whose values contain secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secret_env: BTreeMap<String, Name>,
+    pub secret_env: BTreeMap<String, SecretVariable>,
     /// Configuration files for each replica. Their paths are relative to a directory of the replica, or absolute within its container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, ConfigFile>,
@@ -74,6 +74,9 @@ pub struct Unit {
     /// The liveness check: a replica that fails it is restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub liveness: Option<Health>,
+    /// The check that selects the healthy replicas that get traffic. Those that fail it are standbys, and stay healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active: Option<Health>,
     /// True if each replica may run at most once at any time, whatever fails. A node that cannot renew its lease kills
     /// the replica before any other node starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -130,6 +133,7 @@ impl Unit {
             used_ports: BTreeMap::new(),
             health: None,
             liveness: None,
+            active: None,
             singleton: false,
             restart: RestartPolicy::default(),
             drain: Self::default_drain(),
@@ -217,7 +221,8 @@ impl Unit {
 
     /// Returns the secret variables of the program, its sidecars and its init steps, each with its secret.
     pub fn secret_variables(&self) -> impl Iterator<Item = (&String, &Name)> {
-        self.secret_env.iter().chain(self.run.tasks().flat_map(|task| &task.secret_env))
+        let all = self.secret_env.iter().chain(self.run.tasks().flat_map(|task| &task.secret_env));
+        all.map(|(variable, value)| (variable, value.secret()))
     }
 
     /// Returns the services whose endpoints the replicas are given, in files of their own or in templates.

@@ -60,10 +60,16 @@ pub enum VolumeSource {
         /// The type of the file system on the device.
         #[serde(default = "VolumeSource::ext4", skip_serializing_if = "is_ext4")]
         filesystem: String,
+        /// The size with which the image is created on first use, and to which it grows. Without it, the image must exist.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        size: Option<Bytes>,
     },
 }
 
 impl VolumeSource {
+    /// The part of a name that marks an RBD image which is still being formatted. Agents delete such images, so no volume may name one.
+    pub const RBD_DRAFT_INFIX: &str = ".icefield_draft.";
+
     /// Returns the default type of the file system on a block device.
     pub fn ext4() -> String {
         "ext4".into()

@@ -269,3 +269,53 @@ fn traffic_is_bounded_and_with_another_service() {
     assert!(with(json!({"web": "1MiB"})).contains("is the service itself"));
     assert!(with(json!({"gone": "1MiB"})).starts_with("services.web.talks_to"));
 }
+
+/// Returns a spec whose service `db` has a volume with this backup policy.
+fn backed_up(policy: Value) -> Value {
+    let mut db = service(json!({"backups": {"data": policy}}));
+    db["unit"]["volumes"] = json!({"data": {}});
+    spec(json!({"db": db}), json!({}))
+}
+
+#[test]
+fn backup_targets_cannot_smuggle_arguments_or_paths() {
+    let sftp = json!({
+        "kind": "sftp", "user": "u1", "host": "fd00::1", "port": 22, "path": "/srv/backups", "private_key": "key",
+        "host_key": "ssh-ed25519 AAAAC3Nz+/=",
+    });
+    let s3 = json!({"kind": "s3", "url": "http://[fd00::1]:8333/bucket/a.b", "access_key": "id", "secret_key": "key"});
+    let cases = [
+        (&sftp, "user", "-oProxyCommand"),
+        (&sftp, "user", "a b"),
+        (&sftp, "host", "-F"),
+        (&sftp, "host", "a'b"),
+        (&sftp, "path", "/srv/../etc"),
+        (&sftp, "host_key", "ssh-ed25519 AAAA\n* ssh-rsa AAAA"),
+        (&sftp, "private_key", "icefield-git-host-key"),
+        (&s3, "url", "https://s3.example.com"),
+        (&s3, "url", "https://s3.example.com/bucket/../other"),
+        (&s3, "url", "https://id:hunter2@s3.example.com/bucket"),
+        (&s3, "url", "rclone:remote/bucket"),
+        (&s3, "region", "eu,sftp.command=sh"),
+    ];
+    for (valid, field, value) in cases {
+        assert_eq!(problems(&backed_up(json!({"target": valid}))), "");
+        let mut target = valid.clone();
+        target[field] = value.into();
+        let found = problems(&backed_up(json!({"target": target})));
+        assert!(found.starts_with("services.db.volumes.data: ") && !found.contains("hunter2"), "{value}: {found}");
+    }
+}
+
+#[test]
+fn a_single_node_needs_a_backup_target() {
+    let read = |spec: &Value| Spec::from_json(&spec.to_string()).unwrap();
+    let mut declared = backed_up(json!({}));
+    let without = read(&declared);
+    declared["backup"] = json!({"target": {"kind": "directory", "path": "/mnt/backups"}});
+    let with = read(&declared);
+    assert!(with.backups_without_target(None).is_empty());
+    assert!(!without.backups_without_target(None).is_empty());
+    assert!(!without.backups_without_target(Some(&with)).is_empty(), "the target is removed");
+    assert!(without.backups_without_target(Some(&without)).is_empty(), "it blocks no other change");
+}

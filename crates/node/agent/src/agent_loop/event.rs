@@ -1,6 +1,6 @@
 use std::io;
 
-use icefield_api::{NodeSecrets, VolumeCopy};
+use icefield_api::{BackupReport, BackupTaskState, NodeSecrets, VolumeCopy};
 use icefield_client::TracedGeneration;
 use icefield_plan::ReplicaId;
 use icefield_spec::Health;
@@ -38,6 +38,8 @@ pub(crate) enum AgentEvent {
     VolumesScanned(io::Result<Scan>),
     /// The copy of a volume from another node has progressed.
     VolumeCopied(VolumeCopy),
+    /// A backup task has progressed or finished.
+    BackupProgressed(BackupReport),
     /// A closure fetch has succeeded or failed.
     ClosureFetched(FetchedClosure),
     /// A driver's preparation of a unit has succeeded or failed.
@@ -101,6 +103,12 @@ impl AgentLoop {
             AgentEvent::VolumeCopied(copy) => {
                 self.copies.record(copy);
                 self.volume_scans.request();
+            }
+            AgentEvent::BackupProgressed(report) => {
+                if matches!(report.state, BackupTaskState::Done { .. }) {
+                    self.volume_scans.request();
+                }
+                self.backups.record(report);
             }
             AgentEvent::ClosureFetched(closure) => {
                 self.collector.state().record_fetch(closure.result.is_err());

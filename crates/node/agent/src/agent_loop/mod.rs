@@ -29,6 +29,7 @@ use icefield_clock::ClockMonitor;
 use icefield_plan::{Generation, NodeLink};
 use icefield_runtime::data::private;
 use icefield_runtime::driver::shut_down_drivers;
+use icefield_runtime::freeze::thaw_abandoned;
 use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
 use icefield_spec::Timestamp;
 use tokio::sync::{mpsc, oneshot};
@@ -51,6 +52,10 @@ use self::tasks::Tasks;
 use self::volumes::VolumeScans;
 use crate::AgentConfig;
 use crate::activation::Activation;
+use crate::backups::BackupTasks;
+use crate::backups::capture::{Capturer, VolumeGate};
+use crate::backups::dump::DumpLoads;
+use crate::backups::node_target::NodeTargetServer;
 use crate::core::{Action, InitialState, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::files::ReloadSchedule;
@@ -91,6 +96,10 @@ pub(crate) struct AgentLoop {
     teams: Teams,
     volume_scans: VolumeScans,
     copies: Copies,
+    capturer: Capturer,
+    dump_loads: DumpLoads,
+    node_target: NodeTargetServer,
+    backups: BackupTasks,
     collector: Arc<MetricsCollector>,
     clock: Option<ClockMonitor>,
     /// Watches service endpoints. `None` once the loop has spawned it.
@@ -125,10 +134,12 @@ impl AgentLoop {
         let (sender, events) = mpsc::unbounded_channel();
         let context = log_sinks::context(&config);
         let store = VolumeStore::new(launcher.dirs.clone());
+        let holds = VolumeHolds::new(store.clone(), sender.clone());
+        let gate = VolumeGate::default();
         Self {
             generation,
             state: NodeState::new(config.timings.clone()),
-            runs: Runs::new(&config),
+            runs: Runs::new(&config, gate.clone()),
             requirements: Requirements::new(&launcher.dirs),
             renderer: Renderer::new(config.templates.clone()),
             reloads: ReloadSchedule::default(),
@@ -145,8 +156,12 @@ impl AgentLoop {
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
             teams: Teams::default(),
-            holds: VolumeHolds::new(store.clone(), sender.clone()),
+            capturer: Capturer::new(store.clone(), config.shim_command.clone(), gate),
+            dump_loads: DumpLoads::new(holds.clone(), config.shim_command.clone()),
+            node_target: NodeTargetServer::new(&launcher.dirs),
+            holds,
             copies: Copies::new(store, config.security.clone(), sender.clone()),
+            backups: BackupTasks::default(),
             collector: Arc::new(collector),
             clock,
             discovery: Some(discovery),
@@ -164,6 +179,7 @@ impl AgentLoop {
     #[tracing::instrument(name = "adopt_replicas", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn adopt(&mut self) -> io::Result<()> {
         for (id, dirs) in self.launcher.dirs.known_replicas()? {
+            thaw_abandoned(&dirs);
             let Adopted { found, spec, running } = adopt(&id, &dirs).await;
             let is_starting = matches!(found, InitialState::Starting { .. });
             self.state.adopt(id.clone(), found, self.now());
@@ -289,6 +305,8 @@ impl AgentLoop {
         self.plan_network();
         if let Some(node_config) = self.generation.node_config() {
             self.copies.sync(&node_config.fetches);
+            self.backups.sync(&node_config.backups.tasks);
+            self.node_target.set_grants(&node_config.backups.grants);
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
         }
         if let Some(node_config) = self.generation.node_config() {

@@ -58,7 +58,7 @@ impl AgentLoop {
             self.network.attachment(id),
             parameters,
         )?;
-        self.runs.start(spec, self.launcher.dirs.replica(id), template_revision, &mut self.tasks);
+        self.runs.start(node_config, spec, self.launcher.dirs.replica(id), template_revision, &mut self.tasks);
         Ok(())
     }
 

@@ -21,6 +21,7 @@ impl AgentLoop {
             report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
         }
+        self.update_dump_loads(&mut replicas);
         let problems = self.problems();
         link.watch_services(
             self.requirements.endpoints.revisions().keys().chain(&self.network.status.services).cloned().collect(),
@@ -38,6 +39,7 @@ impl AgentLoop {
             killed: self.sizes.recent_oom_kills(self.now()),
             archived_logs: self.archived_logs.replicas().to_vec(),
             inventory: self.inventory(),
+            backups: self.backups.report(),
             copies: self.copies.report(),
             log_sinks: self.log_sinks.failures(),
         });

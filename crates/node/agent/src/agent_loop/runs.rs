@@ -16,12 +16,13 @@ use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, HealthCheckEvent, Tasks};
+use crate::backups::capture::{Activity, VolumeGate};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{
     Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
 };
-use crate::volumes::{Mounter, chown_directories};
+use crate::volumes::{LeaseTerm, Mounter, VolumeClaim, chown_directories};
 use crate::{AgentConfig, systemd};
 
 /// The current or last run (one start of the process, until its exit) of each replica.
@@ -30,7 +31,9 @@ pub(super) struct Runs {
     last_number: u64,
     /// The fencing deadline of singletons.
     deadline: Uptime,
+    lease: LeaseTerm,
     mounter: Mounter,
+    gate: VolumeGate,
     /// See [`AgentConfig::shim_command`].
     shim: Vec<OsString>,
     /// The node's CA bundle, in PEM format.
@@ -38,12 +41,14 @@ pub(super) struct Runs {
 }
 
 impl Runs {
-    pub(super) fn new(config: &AgentConfig) -> Self {
+    pub(super) fn new(config: &AgentConfig, gate: VolumeGate) -> Self {
         Self {
             runs: BTreeMap::new(),
             last_number: 0,
             deadline: Uptime::START,
+            lease: LeaseTerm::default(),
             mounter: Mounter::new(config.base_env.get("PATH").map_or("", String::as_str)),
+            gate,
             shim: config.shim_command.clone(),
             authorities: authorities(config).into(),
         }
@@ -181,6 +186,7 @@ impl Runs {
     /// Starts a run that was prepared. `template_revision` is the revision of the templates and data that its files were rendered from.
     pub(super) fn start(
         &mut self,
+        node_config: &NodeConfig,
         spec: LaunchSpec,
         dirs: ReplicaDir,
         template_revision: Option<Revision>,
@@ -196,8 +202,15 @@ impl Runs {
         let mounter = self.mounter.clone();
         let shim = self.shim.clone();
         let id = spec.replica.clone();
+        let claim = VolumeClaim {
+            workload: format!("{}/{}", node_config.cluster, id.service),
+            node: node_config.node.clone(),
+            lease: self.lease.clone(),
+        };
+        let permit = self.gate.enter_for(&spec, Activity::Start);
         let started = async move {
-            mounter.mount(&spec.mounts).await.map_err(StartError::retryable)?;
+            let _permit = permit.await;
+            mounter.mount(&spec.mounts, &claim).await.map_err(StartError::retryable)?;
             chown_directories(&spec).await.map_err(StartError::retryable)?;
             let directory = dirs.clone();
             let has_tmp = spec.exec_context.private_tmp;
@@ -270,7 +283,9 @@ impl Runs {
             replica.enter = spec.sandbox.as_ref().map(|_| with("command"));
         }
         let id = id.clone();
+        let permit = self.gate.enter_for(spec, Activity::Check);
         tasks.spawn(async move {
+            let _permit = permit.await;
             if let Some((names, process)) = secrets {
                 replica.secrets = spawn_blocking(move || process.variables(&names)).await.unwrap_or_default();
             }
@@ -293,6 +308,7 @@ impl Runs {
             return;
         }
         self.deadline = until;
+        self.lease.extend(until);
         for run in self.runs.values() {
             run.extend_deadline(until);
         }
@@ -319,7 +335,7 @@ fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
 }
 
 /// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has exited anyway, and its next run
-/// uses the mount that is left.
+/// deals with the mount that is left.
 async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
     if spec.sandbox.is_some() {
         let spec = Arc::clone(spec);

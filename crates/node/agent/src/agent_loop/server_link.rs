@@ -20,6 +20,7 @@ use tracing::Instrument;
 
 use super::AgentLoop;
 use crate::api::{self, serve};
+use crate::backups::{BackupContext, BackupTasks};
 use crate::closures::ClosureFetcher;
 use crate::discovery::Discovery;
 use crate::exchange::Exchange;
@@ -184,6 +185,7 @@ impl AgentLoop {
         }
         link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
         self.manage_host(&servers, &mut link);
+        self.start_backups(&servers);
         link.spawn(self.closure_fetcher(exchange).run(events));
         link.spawn(send_samples(Arc::clone(&self.collector), servers.clone()));
         if let Some(listener) = metrics {
@@ -197,11 +199,11 @@ impl AgentLoop {
         let sessions =
             session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(dirs.clone(), self.config.node.clone());
-        let sends = volumes::routes::peer_routes(self.holds.clone());
+        let peers = volumes::routes::peer_routes(self.holds.clone()).merge(self.node_target.peer_routes());
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::server_routes(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.collector)));
-        link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, sends)));
+        link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, peers)));
         link
     }
 
@@ -319,6 +321,22 @@ impl AgentLoop {
             timings: self.config.timings.clone(),
             own: link.generation.subscribe(),
             newest: link.newest.subscribe(),
+        }
+    }
+
+    /// Begins to run backup tasks, including those of a saved generation.
+    fn start_backups(&mut self, servers: &Servers) {
+        self.backups = BackupTasks::new(BackupContext {
+            node: self.config.node.clone(),
+            servers: servers.clone(),
+            security: self.config.security.clone(),
+            store: self.holds.store().clone(),
+            capturer: self.capturer.clone(),
+            tool_path: self.launcher.drivers.host.tool_path.clone(),
+            events: self.tasks.events(),
+        });
+        if let Some(node_config) = self.generation.node_config() {
+            self.backups.sync(&node_config.backups.tasks);
         }
     }
 

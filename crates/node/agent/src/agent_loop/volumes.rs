@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
+use icefield_api::{ReplicaReport, VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId, VolumeId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
@@ -100,7 +100,9 @@ impl AgentLoop {
             for (volume, send) in &node_config.sends {
                 let reason = format!("waiting for its volumes to be copied to {}", send.to);
                 let users = users_of(node_config, *volume).cloned().chain(send.owner.replica());
-                held.extend(users.map(|user| (user, reason.clone())));
+                // A job waits for the whole move, because the cutover would interrupt its run.
+                let is_job = |user: &ReplicaId| node_config.unit(user).is_some_and(|planned| planned.unit.once);
+                held.extend(users.filter(|user| send.cutover || is_job(user)).map(|user| (user, reason.clone())));
             }
         }
         for (id, key) in &self.volume_scans.oversized.stopped {
@@ -126,10 +128,9 @@ impl AgentLoop {
                 .any(|(id, run)| run.spec.locks.contains(&lock) && self.state.runs(id, &run.spec.incarnation.revision));
             !is_locked && users_of(node_config, volume).all(|user| self.state.is_quiesced(user))
         };
-        let sends = node_config
-            .sends
-            .iter()
-            .map(|(id, send)| (*id, OutgoingVolume { send: send.clone(), is_quiesced: is_unused(*id) }));
+        let sends = node_config.sends.iter().map(|(id, send)| {
+            (*id, OutgoingVolume { send: send.clone(), is_quiesced: send.cutover && is_unused(*id) })
+        });
         let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
         let attempts: Vec<_> = node_config
             .replicas
@@ -148,9 +149,23 @@ impl AgentLoop {
                 .iter()
                 .filter(|(_, attempt)| attempt.volumes.values().any(|used| ids.values().any(|id| *id == used.id)));
             let job = jobs.next().map(|(attempt, _)| attempt.service.clone());
-            (id.clone(), ReplicaVolumes { ids, is_quiesced, job })
+            let is_current = self.runs.get(id).is_some_and(|run| run.spec.incarnation.volumes == replica.volume_ids());
+            let is_healthy = is_current && self.state.is_healthy(id);
+            (id.clone(), ReplicaVolumes { ids, is_quiesced, is_healthy, job })
         });
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
+    }
+
+    /// Starts to load restored dumps, and keeps traffic from their replicas until that has succeeded.
+    pub(super) fn update_dump_loads(&mut self, reports: &mut [(Moment, ReplicaReport)]) {
+        if let Ok(scan) = &self.volume_scans.last {
+            self.dump_loads.sync(&scan.pending_loads);
+        }
+        for (_, report) in reports {
+            if let Some(run) = self.runs.get(&report.replica) {
+                self.dump_loads.withhold_readiness(report, &run.spec);
+            }
+        }
     }
 
     /// Returns the replicas that cannot start on their volumes yet, each with the reason.

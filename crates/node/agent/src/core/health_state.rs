@@ -21,13 +21,16 @@ pub(crate) enum CheckKind {
     Readiness,
     /// Decides whether the replica is restarted.
     Liveness,
+    /// Decides whether a ready replica gets traffic, or is a standby.
+    Active,
 }
 
-/// The readiness and the liveness of one process.
+/// The checks of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Checks {
     pub(super) readiness: HealthState,
     pub(super) liveness: HealthState,
+    active: HealthState,
 }
 
 impl Checks {
@@ -37,6 +40,7 @@ impl Checks {
             readiness: HealthState::new(now, prior_uptime, was_healthy),
             // With its grace used up, a single failure would kill an adopted process that is alive but not ready.
             liveness: HealthState::new(now, Duration::ZERO, was_healthy),
+            active: HealthState::new(now, prior_uptime, false),
         }
     }
 
@@ -44,16 +48,16 @@ impl Checks {
         match kind {
             CheckKind::Readiness => &mut self.readiness,
             CheckKind::Liveness => &mut self.liveness,
+            CheckKind::Active => &mut self.active,
         }
     }
 
     /// Returns the time at which [`Self::advance`] has something to do.
     pub(super) fn due(&self, unit: &Unit, timings: &Timings) -> Option<Moment> {
         let liveness = unit.liveness.as_ref().and(self.liveness.next_check);
-        if !self.has_started(unit) {
-            return liveness;
-        }
-        liveness.into_iter().chain(self.readiness.due(unit.readiness(), timings)).min()
+        let active = unit.active.as_ref().and(self.active.next_check);
+        let readiness = self.readiness.due(unit.readiness(), timings).filter(|_| self.has_started(unit));
+        [liveness, active, readiness].into_iter().flatten().min()
     }
 
     /// Advances the time to `now`, and returns a check that must run now.
@@ -66,17 +70,29 @@ impl Checks {
         if self.has_started(unit) && self.readiness.advance(unit.readiness(), timings, now) {
             return Some((CheckKind::Readiness, unit.readiness()?));
         }
+        if let Some(active) = &unit.active
+            && self.active.advance(Some(active), timings, now)
+        {
+            return Some((CheckKind::Active, active));
+        }
         let liveness = unit.liveness.as_ref()?;
         self.liveness.advance(Some(liveness), timings, now).then_some((CheckKind::Liveness, liveness))
     }
 
+    /// Returns the verdict of the `active` check, once it has run.
+    pub(super) const fn is_active(&self) -> Option<bool> {
+        let has_run = self.active.was_healthy || self.active.last_failure.is_some();
+        if has_run { Some(self.active.healthy_since.is_some()) } else { None }
+    }
+
     /// A process is not ready before its liveness check has passed once, or a rollout would accept one that is about to be killed.
+    /// Nor is it ready before its role is known, or a standby could get traffic.
     const fn has_started(&self, unit: &Unit) -> bool {
-        unit.liveness.is_none() || self.liveness.was_healthy
+        (unit.liveness.is_none() || self.liveness.was_healthy) && (unit.active.is_none() || self.is_active().is_some())
     }
 }
 
-/// The state of a process's readiness or liveness check.
+/// The state of one of a process's checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HealthState {
     /// The time at which this agent started or adopted the process.

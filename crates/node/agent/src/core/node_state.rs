@@ -176,6 +176,7 @@ impl NodeState {
                 since: Millis::default(),
                 restarts: replica.restarts,
                 crash_loop: replica.is_crash_looping(),
+                active: replica.is_active(),
                 oversized_volume: None,
                 message: waiting_reason
                     .or_else(|| messages.get(id))

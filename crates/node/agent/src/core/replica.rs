@@ -242,6 +242,14 @@ impl Replica {
         }
     }
 
+    /// Returns the verdict of the `active` check, once it has run.
+    pub(super) const fn is_active(&self) -> Option<bool> {
+        match &self.phase {
+            Phase::Up { checks, .. } => checks.is_active(),
+            _ => None,
+        }
+    }
+
     pub(super) fn message(&self) -> Option<String> {
         let ended = self.last_exit.as_deref();
         match &self.phase {

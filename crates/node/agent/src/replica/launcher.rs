@@ -113,7 +113,7 @@ impl Launcher {
             let error = StartError::retryable(port_hijack::reclaim_port(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
-        let secret = secret_variables(&self.dirs, id, unit, &values).map_err(StartError::retryable)?;
+        let secret = secret_variables(&self.dirs, id, unit, &values, &variables).map_err(StartError::retryable)?;
         let units = self.units(&UnitReplica {
             plan: node_config,
             id,

@@ -86,7 +86,7 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
-        unit.secret_env.insert("DB".into(), name("db"));
+        unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain(name("db")));
         unit.secrets.insert(name("db"), SecretVersion::new(7));
         let mut store = SecretStore::default();
         assert!(store.values_for(&unit).unwrap_err().to_string().contains("the secret db"));
@@ -111,6 +111,7 @@ mod tests {
             teams: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
+            backups: icefield_plan::PlannedBackups::default(),
             recovering: false,
             log_sinks: BTreeMap::new(),
             gateways: BTreeMap::new(),

@@ -8,7 +8,7 @@ use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::{SecretVariables, render_env_file};
-use icefield_spec::{Bytes, Name, Unit};
+use icefield_spec::{Bytes, InvalidReference, Name, SecretVariable, Unit, expand};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -17,7 +17,7 @@ const MAX_SIZE: u64 = 1 << 20;
 /// The values of secret variables, by name.
 pub(crate) type SecretEnv = BTreeMap<String, SecretEnvValue>;
 
-/// Returns the names of a replica's secret variables and their values, if it has any.
+/// Returns the names of a replica's secret variables and their values, if it has any. `environment` has its other variables.
 ///
 /// # Errors
 /// A secret is not valid text, or the total size exceeds the limit.
@@ -26,6 +26,7 @@ pub(crate) fn secret_variables(
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
+    environment: &BTreeMap<String, String>,
 ) -> Result<Option<(SecretVariables, SecretEnv)>, SecretVariableError> {
     let mut declared = unit.secret_env.clone();
     for task in unit.run.tasks() {
@@ -39,20 +40,30 @@ pub(crate) fn secret_variables(
     // They pass through the tmpfs that all tenants share, as JSON of up to six times their size.
     let limit =
         Bytes::new(if id.service.namespace().is_some() { MAX_SIZE.min(unit.memory.get() / 128) } else { MAX_SIZE });
-    let sizes = declared.iter().filter_map(|(name, secret)| Some(name.len() + values.get(secret)?.reveal().len()));
-    if sizes.sum::<usize>() as u64 > limit.get() {
-        return Err(SecretVariableError::TooLarge { limit });
+    let mut variables = SecretEnv::new();
+    let mut size = 0;
+    for (name, variable) in declared {
+        let value = render(&variable, values, environment)?;
+        size += name.len() + value.0.len();
+        if size as u64 > limit.get() {
+            return Err(SecretVariableError::TooLarge { limit });
+        }
+        variables.insert(name, value);
     }
-    let value = |(variable, secret): (&String, &Name)| {
-        let value = values
-            .get(secret)
-            .and_then(SecretValue::text)
-            .ok_or_else(|| SecretVariableError::NotText(secret.clone()))?;
-        Ok((variable.clone(), SecretEnvValue(Zeroizing::new(value.to_owned()))))
-    };
-    let variables = declared.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
     let file = dirs.replica_secrets_dir(id).join("variables.json");
     Ok(Some((SecretVariables { names: unit.secret_env.keys().cloned().collect(), file }, variables)))
+}
+
+fn render(
+    variable: &SecretVariable,
+    values: &BTreeMap<Name, SecretValue>,
+    environment: &BTreeMap<String, String>,
+) -> Result<SecretEnvValue, SecretVariableError> {
+    let name = variable.secret();
+    let secret =
+        values.get(name).and_then(SecretValue::text).ok_or_else(|| SecretVariableError::NotText(name.clone()))?;
+    let [prefix, suffix] = variable.affixes().map(|text| expand(text, &|name| environment.get(name).cloned()));
+    Ok(SecretEnvValue(Zeroizing::new([prefix?.as_str(), secret, suffix?.as_str()].concat())))
 }
 
 /// An error while passing secrets as environment variables.
@@ -60,6 +71,8 @@ pub(crate) fn secret_variables(
 pub(crate) enum SecretVariableError {
     #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]
     NotText(Name),
+    #[error("cannot format a secret variable: {0}")]
+    Format(#[from] InvalidReference),
     #[error("the replica's secret variables exceed {limit}; pass large secrets as files")]
     TooLarge { limit: Bytes },
 }

@@ -3,8 +3,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use icefield_api::{
-    AgentUrl, Alive, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line, LogSinkFailure,
-    ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
+    AgentUrl, Alive, BackupReport, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line,
+    LogSinkFailure, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
@@ -35,6 +35,7 @@ pub(crate) struct Report {
     pub(crate) killed: Vec<(icefield_plan::ReplicaId, icefield_spec::Bytes)>,
     pub(crate) archived_logs: Vec<ReplicaId>,
     pub(crate) inventory: Option<VolumeInventory>,
+    pub(crate) backups: Vec<BackupReport>,
     pub(crate) copies: Vec<VolumeCopy>,
     pub(crate) log_sinks: Vec<LogSinkFailure>,
 }
@@ -284,6 +285,7 @@ impl Heartbeats {
             killed: report.killed.clone(),
             archived_logs: report.archived_logs.clone(),
             inventory: report.inventory.clone(),
+            backups: report.backups.clone(),
             copies: report.copies.clone(),
             log_sinks: report.log_sinks.clone(),
             disk,

@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_pki::{ExpectedPeer, LocalToken};
+use icefield_spec::Name;
 
 /// The authentication mode between an agent and its servers.
 #[derive(Debug, Clone)]
@@ -18,6 +19,14 @@ impl Security {
         match self {
             Self::Plain(_) => None,
             Self::Tls(keyring) => Some(keyring),
+        }
+    }
+
+    /// Returns an HTTP client for requests to the agent of `node`. It does not follow renewals of this node's certificate.
+    pub(crate) fn node_http_client(&self, options: HttpOptions, node: &Name) -> Http {
+        match self {
+            Self::Plain(token) => Http::local(options, &token.of_node(node.as_str())),
+            Self::Tls(keyring) => Http::new(options, Some(keyring.client_config(ExpectedPeer::Node(node.clone())))),
         }
     }
 

@@ -56,25 +56,12 @@ impl Command {
             Some(terminal) => open_terminal(terminal, &replica.spec)?,
             None => open_pipes(input)?,
         };
-        let directory = replica.dirs.root();
-        let mut words = shim.to_vec();
-        words.extend(["session".into(), directory.into(), std::process::id().to_string().into()]);
-        words.extend(shim.iter().cloned());
-        words.extend([role.into(), directory.into()]);
-        words.extend(arguments.into_iter().map(OsString::from));
-        let mut variables = replica.environment();
-        variables.extend(terminal.and_then(|terminal| terminal.term).map(|term| ("TERM".to_owned(), term)));
+        let mut command = replica.command(shim, role, &arguments);
+        if let Some(term) = terminal.and_then(|terminal| terminal.term) {
+            command.env(format!("{DEFERRED_ENV_PREFIX}TERM"), term);
+        }
         let [stdin, stdout, stderr] = ends;
-        let shim = tokio::process::Command::new(&words[0])
-            .args(&words[1..])
-            .env_clear()
-            .envs(variables.into_iter().map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value)))
-            .current_dir(&replica.spec.program.directory)
-            .stdin(stdin)
-            .stdout(stdout)
-            .stderr(stderr)
-            .process_group(0)
-            .spawn()?;
+        let shim = command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
         Ok(Self { shim, streams: Arc::new(streams), replica: replica.process })
     }
 

@@ -42,7 +42,8 @@ use tokio_util::io::{ReaderStream, StreamReader};
 
 use self::command::Command;
 use self::ports::ForwardedPort;
-use self::replica::{RunningReplica, SessionError};
+pub(crate) use self::replica::RunningReplica;
+use self::replica::SessionError;
 use self::volumes::{VolumeAction, VolumeTransfer};
 use crate::api::error_response;
 use crate::replica::Teams;

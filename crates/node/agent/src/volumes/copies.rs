@@ -58,11 +58,11 @@ impl Copies {
         let events = self.events.clone();
         let copy = async move {
             let epoch = desired.epoch;
-            let publish = |state| {
+            let publish = move |state| {
                 // Sending fails only if the agent has exited.
                 let _ = events.send(AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }));
             };
-            let last = fetch(id, desired, store, security, |progress| publish(CopyState::Copying(progress))).await;
+            let last = fetch(id, desired, store, security, publish.clone()).await;
             publish(last);
         };
         Copy { state: None, task: tokio::spawn(copy.in_current_span()) }

@@ -12,6 +12,8 @@ use icefield_runtime::data::access::{Access, open_to_services};
 use icefield_runtime::launch::Mount;
 use icefield_spec::{Name, Unit};
 
+use super::mounts::is_mounted;
+
 /// The directories of a replica's volumes on its node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VolumeDirectories {
@@ -62,7 +64,8 @@ impl VolumeDirectories {
                 _ => access,
             };
             open_to_services(shared).and_then(|()| access.ensure_traversable(parent)).map_err(failed)?;
-            if self.mounts.iter().any(|mount| mount.target == *path) {
+            // A leftover mount whose storage is gone would block or fail.
+            if self.mounts.iter().any(|mount| mount.target == *path) && !is_mounted(path) {
                 DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
             }
         }

@@ -1,6 +1,6 @@
 //! Copies a migrating volume from its source node.
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use icefield_api::{CopyFailure, CopyProgress, CopyState, VolumeMetadata};
-use icefield_archive::ExactUnpackError;
-use icefield_client::{Http, HttpOptions, send_untrusted};
+use icefield_archive::{MirrorReceiver, MirrorRecord, RecordReader};
+use icefield_client::{HttpOptions, send_untrusted};
 use icefield_fs::untrusted::remove_tree;
-use icefield_pki::ExpectedPeer;
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
-use icefield_runtime::data::{DataDir, VolumeDir};
+use icefield_runtime::data::DataDir;
 use icefield_spec::Bytes;
+use rustix::fs::syncfs;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,12 +25,10 @@ use super::routes::SIZE_HEADER;
 use super::space::{SpaceLimitedReader, available_space};
 use crate::Security;
 
-/// The idle timeout for the source node. After it, the move is aborted and the replica resumes there.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout for the response head. The source first sums the sizes of all files.
+/// The time for which the source node may be unreachable. After it, the move is aborted and the replica continues there.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for the response head, and between two records. The source sums the sizes of all files, and flushes its disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time to wait for the replica to stop on the source node.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of interrupted transfers.
@@ -39,13 +37,13 @@ const MAX_INTERRUPTIONS: u32 = 5;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of the write buffer, in bytes.
 const BUFFER_SIZE: usize = 256 << 10;
+/// The number of bytes between two syncs. Unsynced data would prolong the downtime.
+const SYNC_EVERY_BYTES: u64 = 256 << 20;
 
 /// The result of an attempt that did not complete the copy.
 enum FailedAttempt {
     /// The source node is unreachable.
     Unreachable(String),
-    /// The source node is not ready to send yet.
-    NotReady,
     /// The transfer was interrupted or corrupted.
     Interrupted(String),
     /// This node cannot store the copy.
@@ -57,14 +55,14 @@ pub(super) fn staging_directory(dirs: &DataDir, id: VolumeId, epoch: Epoch) -> P
     dirs.incomplete_volumes().join(format!("{id}-{epoch}"))
 }
 
-/// Copies a volume, and returns the state of the copy at the end. `report` is called with its progress.
+/// Copies a volume, and returns the state of the copy at the end. `report` is called with the states before.
 #[tracing::instrument(name = "copy_volume", skip_all, fields(volume = %id))]
 pub(super) async fn fetch(
     id: VolumeId,
     fetch: VolumeFetch,
     store: VolumeStore,
     security: Security,
-    report: impl Fn(CopyProgress),
+    report: impl Fn(CopyState) + Clone + Send + 'static,
 ) -> CopyState {
     // Only a complete copy gets its final name.
     match store.inspect(id) {
@@ -72,20 +70,17 @@ pub(super) async fn fetch(
         Some(_) => return CopyState::Failed { reason: CopyFailure::Exists },
         None => {}
     }
-    let begin = Instant::now();
     let mut last_activity = Instant::now();
     let mut interruptions = 0;
     loop {
-        let gives_up = match attempt(id, &fetch, &store, &security, &report).await {
+        let gives_up = match attempt(id, &fetch, &store, &security, report.clone()).await {
             Ok(()) => return CopyState::Done,
-            Err(FailedAttempt::Unreachable(error)) => (last_activity.elapsed() > IDLE_TIMEOUT).then_some(error),
-            Err(FailedAttempt::NotReady) => {
-                last_activity = Instant::now();
-                (begin.elapsed() > STOP_TIMEOUT).then(|| "timed out waiting for the replica to stop".to_owned())
-            }
+            Err(FailedAttempt::Unreachable(error)) => (last_activity.elapsed() > CONNECT_TIMEOUT).then_some(error),
             Err(FailedAttempt::Interrupted(error)) => {
                 last_activity = Instant::now();
                 interruptions += 1;
+                // The next attempt starts over, so the replica must not be stopped yet.
+                report(CopyState::Copying(CopyProgress::default()));
                 tracing::warn!(from = %fetch.from, error, "volume copy interrupted");
                 (interruptions >= MAX_INTERRUPTIONS).then_some(error)
             }
@@ -107,22 +102,16 @@ async fn attempt(
     fetch: &VolumeFetch,
     store: &VolumeStore,
     security: &Security,
-    report: &impl Fn(CopyProgress),
+    report: impl Fn(CopyState) + Send + 'static,
 ) -> Result<(), FailedAttempt> {
     let url = format!("{}/v1/moving-volumes/{id}/{}", fetch.url, fetch.epoch);
     let options = HttpOptions { separate_connections: true, ..HttpOptions::default() };
-    let http = match security {
-        Security::Plain(token) => Http::local(options, &token.of_node(fetch.from.as_str())),
-        Security::Tls(keyring) => {
-            Http::new(options, Some(keyring.client_config(ExpectedPeer::Node(fetch.from.clone()))))
-        }
-    };
+    let http = security.node_http_client(options, &fetch.from);
     let reply = timeout(RESPONSE_TIMEOUT, send_untrusted(http.client().get(url))).await;
     let reply = reply.map_err(|_| FailedAttempt::Unreachable("the source node timed out".into()))?;
     let reply = reply.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
     match reply.status().as_u16() {
         200 => {}
-        503 => return Err(FailedAttempt::NotReady),
         // The other agent may not have the node config yet that lets this node copy.
         status => return Err(FailedAttempt::Unreachable(format!("the source node returned status {status}"))),
     }
@@ -131,47 +120,30 @@ async fn attempt(
         size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
     let staged = staging_directory(store.dirs(), id, fetch.epoch);
     let metadata = VolumeMetadata::new(id, fetch.epoch, fetch.owner.clone(), fetch.key.clone());
-    check_space(&store.dirs().volumes(), total)?;
 
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let body = StreamReader::new(reply.bytes_stream().map_err(io::Error::other));
-    // If this task is cancelled, the archive ends early, and so does the thread that unpacks it.
+    // If this task is cancelled, the stream ends early, and so does the thread that receives it.
     let far = SyncIoBridge::new(far);
     let store = store.clone();
-    let unpacking = spawn_blocking(move || unpack(far, &staged, &store, &metadata));
-    let pumped = pump(body, near, |copied| {
-        report(CopyProgress { copied: Bytes::new(copied.min(total)), total: Bytes::new(total) });
+    let receiving = spawn_blocking(move || {
+        receive(far, &staged, total, report)?;
+        store.add_copy(&staged, &metadata).map_err(write_failure)
     });
-    let (pumped, unpacked) = tokio::join!(pumped, unpacking);
-    let unpacked = unpacked.map_err(|error| FailedAttempt::Interrupted(error.to_string()))?;
-    match (pumped, unpacked) {
-        (_, Err(error @ FailedAttempt::Failed(..))) => Err(error),
-        (Err(error), _) => Err(FailedAttempt::Interrupted(error.to_string())),
-        (Ok(()), unpacked) => unpacked,
+    let (pumped, received) = tokio::join!(pump(body, near), receiving);
+    match (pumped, received.map_err(|error| FailedAttempt::Interrupted(error.to_string()))?) {
+        (Err(cause), Err(FailedAttempt::Interrupted(_))) => Err(FailedAttempt::Interrupted(cause.to_string())),
+        (_, received) => received,
     }
 }
 
-/// Forwards everything from `from`, and reports the progress.
-async fn pump(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl tokio::io::AsyncWrite + Unpin,
-    report: impl Fn(u64),
-) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_SIZE / 4];
-    let mut copied = 0;
-    let mut reported = None::<Instant>;
+/// Forwards everything from `from`.
+async fn pump(mut from: impl AsyncRead + Unpin, mut to: impl tokio::io::AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
-        if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
-            report(copied);
-            reported = Some(Instant::now());
-        }
-        let read = timeout(IDLE_TIMEOUT, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
-        if read == 0 {
-            return Ok(());
-        }
-        copied += read as u64;
-        if to.write_all(&buffer[..read]).await.is_err() {
-            // The reader reports why it stopped.
+        let read = timeout(RESPONSE_TIMEOUT, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        // If the reader has stopped, it reports why.
+        if read == 0 || to.write_all(&buffer[..read]).await.is_err() {
             return Ok(());
         }
     }
@@ -187,29 +159,53 @@ fn check_space(volumes: &Path, needed: u64) -> Result<(), FailedAttempt> {
     }
 }
 
-/// Unpacks an archive into the directory `staged`. If it is complete, the directory becomes the volume of `metadata`.
-fn unpack(
-    archive: impl io::Read,
-    staged: &Path,
-    store: &VolumeStore,
-    metadata: &VolumeMetadata,
-) -> Result<(), FailedAttempt> {
-    let failed = |error: io::Error| {
-        let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        let reason = if is_full { CopyFailure::DiskFull } else { CopyFailure::Unwritable };
-        FailedAttempt::Failed(reason, error.to_string())
-    };
-    remove_tree(staged).map_err(failed)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(failed)?;
-    let archive = SpaceLimitedReader::new(archive, staged);
-    let names = [VolumeDir::DATA_DIR_NAME.to_owned()];
-    let unpacked = icefield_archive::unpack_exactly(archive, staged, Some(&names)).map_err(|error| match error {
-        ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
-        ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),
-        error => FailedAttempt::Interrupted(error.to_string()),
-    })?;
-    if !unpacked.has_checksum {
-        return Err(FailedAttempt::Interrupted("the archive is truncated".into()));
+/// Receives a volume of about `total` bytes into the directory `staged`.
+fn receive(stream: impl io::Read, staged: &Path, total: u64, report: impl Fn(CopyState)) -> Result<(), FailedAttempt> {
+    remove_tree(staged).map_err(write_failure)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(write_failure)?;
+    check_space(staged, total)?;
+    // `syncfs` reports only the errors since its descriptor was opened.
+    let directory = File::open(staged).map_err(write_failure)?;
+    let sync = || syncfs(&directory).map_err(|error| write_failure(error.into()));
+    let mut receiver = MirrorReceiver::new(staged).map_err(write_failure)?;
+    let mut records = RecordReader::new(SpaceLimitedReader::new(stream, staged));
+    let mut copied = 0;
+    let mut synced = 0;
+    let mut has_caught_up = false;
+    let mut next_report = Instant::now();
+    while let Some(record) = records.read().map_err(read_failure)? {
+        receiver.apply(record).map_err(write_failure)?;
+        if let MirrorRecord::Write { data, .. } = record {
+            copied += data.len() as u64;
+        }
+        if record == MirrorRecord::CaughtUp || copied - synced >= SYNC_EVERY_BYTES {
+            sync()?;
+            synced = copied;
+        }
+        if record == MirrorRecord::CaughtUp {
+            has_caught_up = true;
+            report(CopyState::CaughtUp);
+        } else if !has_caught_up && Instant::now() >= next_report {
+            next_report = Instant::now() + PROGRESS_INTERVAL;
+            report(CopyState::Copying(CopyProgress {
+                copied: Bytes::new(copied.min(total)),
+                total: Bytes::new(total),
+            }));
+        }
     }
-    store.add_copy(staged, metadata).map_err(failed)
+    receiver.finish().map_err(write_failure)?;
+    sync()
+}
+
+fn read_failure(error: io::Error) -> FailedAttempt {
+    match error.kind() {
+        io::ErrorKind::StorageFull => write_failure(error),
+        _ => FailedAttempt::Interrupted(error.to_string()),
+    }
+}
+
+fn write_failure(error: io::Error) -> FailedAttempt {
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    let reason = if is_full { CopyFailure::DiskFull } else { CopyFailure::Unwritable };
+    FailedAttempt::Failed(reason, error.to_string())
 }

@@ -31,6 +31,8 @@ pub(crate) struct ReplicaVolumes {
     pub(crate) ids: BTreeMap<Name, VolumeId>,
     /// True if all users of these volumes were stopped for a volume transfer, and have exited.
     pub(crate) is_quiesced: bool,
+    /// True if the replica runs on these volumes, and passes its health check.
+    pub(crate) is_healthy: bool,
     /// A running job that shares one of them.
     pub(crate) job: Option<ServiceName>,
 }
@@ -128,8 +130,15 @@ impl VolumeHolds {
         Ok(hold)
     }
 
+    /// Waits until a replica with local volumes passes its health check.
+    pub(crate) async fn wait_until_healthy(&self, replica: &ReplicaId) {
+        let is_healthy = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_some_and(|own| own.is_healthy);
+        // Waiting cannot fail, because `self` has the sender.
+        let _ = self.volumes.subscribe().wait_for(is_healthy).await;
+    }
+
     /// Wakes the main loop to recheck the holds and rescan the disk.
-    pub(super) fn notify(&self) {
+    pub(crate) fn notify(&self) {
         // Sending fails only if the agent has exited.
         let _ = self.events.send(AgentEvent::VolumesChanged);
     }

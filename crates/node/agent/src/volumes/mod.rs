@@ -1,5 +1,7 @@
 //! Local and network volumes: metadata, mounts, ownership, migration and removal.
 
+pub(crate) mod btrfs;
+mod claim;
 mod copies;
 mod directories;
 mod fetch;
@@ -7,19 +9,23 @@ mod holds;
 mod limits;
 mod mounts;
 mod owner;
+mod rbd;
 pub(crate) mod removal;
 pub(crate) mod routes;
+mod send;
 mod sharing;
 mod space;
+mod storage_tools;
 mod store;
 
+pub(crate) use claim::{LeaseTerm, VolumeClaim};
 pub(crate) use copies::Copies;
 pub(crate) use directories::VolumeDirectories;
 pub(crate) use holds::{HoldError, NodeVolumes, OutgoingVolume, ReplicaVolumes, VolumeHolds};
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
-pub(crate) use mounts::Mounter;
-pub(crate) use owner::chown_directories;
-pub(crate) use space::SpaceLimitedReader;
+pub(crate) use mounts::{Mounter, has_mounts};
+pub(crate) use owner::{chown_directories, unify_owners};
+pub(crate) use space::{SpaceLimitedReader, available_space};
 pub(crate) use store::{DesiredVolume, Scan, VolumeStore};
 
 /// The timeout for summing file sizes. On a timeout, the result is an underestimate.

@@ -1,73 +1,56 @@
 //! Network volumes: mounted before their replica starts, and unmounted after it exits.
 
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
 
-use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::Mount;
-use icefield_spec::VolumeSource;
-use tokio::process::Command;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::task::spawn_blocking;
 
-/// The timeout for each command, so that an unreachable file server cannot block a replica forever.
-const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The directories that are searched for mount programs in addition to `PATH`.
-const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The directory in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
-const MAPPED_IMAGES: &str = "/sys/bus/rbd/devices";
+use super::claim::VolumeClaim;
+use super::rbd::{RbdError, RbdImage};
+use super::storage_tools::{StorageToolError, StorageTools};
 
-/// Mounts volumes with the host's mount helpers, looked up in `path`.
+/// Mounts volumes with the node's own tools.
 #[derive(Debug, Clone)]
 pub(crate) struct Mounter {
-    path: String,
-    /// See [`MAPPED_IMAGES`].
-    mapped_images: PathBuf,
+    tools: StorageTools,
+    /// A lock for each RBD image that is being mounted or unmounted. After a rename, two replicas can name the same one.
+    image_locks: Arc<parking_lot::Mutex<BTreeMap<String, Arc<Mutex<()>>>>>,
 }
 
 /// An error while mounting or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
-    #[error("cannot mount the volume at {}: {source}", target.display())]
-    Mount { target: PathBuf, source: MountHelperError },
-    #[error("cannot unmount {}: {source}", target.display())]
-    Unmount { target: PathBuf, source: MountHelperError },
-    #[error("cannot unmap {device}, so no other node can use it: {source}")]
-    Unmap { device: String, source: MountHelperError },
-}
-
-/// An error from a mount helper.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MountHelperError {
-    #[error("{program} not found on this node; install the package {package}")]
-    Missing { program: &'static str, package: &'static str },
-    #[error("{command}: {source}")]
-    Spawn { command: String, source: io::Error },
-    /// The command failed with this message.
-    #[error("{command}: {message}")]
-    Failed { command: String, message: String },
+    #[error("cannot mount {device}: {source}")]
+    Mount { device: String, source: StorageToolError },
+    #[error("cannot attach {device}: {source}")]
+    Attach { device: String, source: RbdError },
+    #[error("cannot create the mount point of {device}: {source}")]
+    MountPoint { device: String, source: io::Error },
+    #[error("cannot release {device}: {source}")]
+    Release { device: String, source: StorageToolError },
 }
 
 impl Mounter {
     /// Creates a mounter that searches `path` for programs first, and then the usual system directories.
     pub(crate) fn new(path: &str) -> Self {
-        Self { path: format!("{path}:{SYSTEM_PATH}"), mapped_images: MAPPED_IMAGES.into() }
+        Self { tools: StorageTools::new(path), image_locks: Arc::default() }
     }
 
-    /// Mounts all of `mounts` that are not mounted yet.
-    pub(crate) async fn mount(&self, mounts: &[Mount]) -> Result<(), MountError> {
+    /// Mounts all of `mounts`. The caller must [`unmount`](Self::unmount) them after an error, too.
+    pub(crate) async fn mount(&self, mounts: &[Mount], claim: &VolumeClaim) -> Result<(), MountError> {
         for mount in mounts {
-            if is_mounted(&mount.target) {
-                continue;
-            }
-            let failed = |source| MountError::Mount { target: mount.target.clone(), source };
-            for (program, arguments) in self.commands(mount).map_err(failed)? {
-                if let Err(error) = run(&program, &arguments).await {
-                    // No other node could map a device that stays mapped here.
-                    let _ = self.unmap(mount).await;
-                    return Err(failed(error));
-                }
+            if let Some(image) = RbdImage::of(&self.tools, &mount.source) {
+                self.mount_image(mount, image, claim).await?;
+            } else if !is_mounted(&mount.target) {
+                let device = mount.source.device();
+                let failed = |source| MountError::Mount { device: device.clone(), source };
+                self.tools.find("mount.nfs").map_err(failed)?;
+                self.mount_device(mount, &device).await.map_err(failed)?;
             }
         }
         Ok(())
@@ -78,70 +61,60 @@ impl Mounter {
     pub(crate) async fn unmount(&self, mounts: &[Mount]) -> Vec<MountError> {
         let mut errors = Vec::new();
         for mount in mounts {
-            errors.extend(self.unmount_one(mount).await.err());
+            let is_image = RbdImage::of(&self.tools, &mount.source).is_some();
+            let _guard = if is_image { Some(self.lock_image(mount).await) } else { None };
+            errors.extend(self.release(mount).await.err());
         }
         errors
     }
 
-    async fn unmount_one(&self, mount: &Mount) -> Result<(), MountError> {
-        let was_mounted = is_mounted(&mount.target);
-        if was_mounted {
-            let unmounted = match self.find("umount", "mount") {
-                Ok(umount) => run(&umount, &[mount.target.display().to_string()]).await,
-                Err(error) => Err(error),
-            };
-            unmounted.map_err(|source| MountError::Unmount { target: mount.target.clone(), source })?;
-        }
-        // An agent may have exited between the two steps, or the second one may have failed.
-        if was_mounted || self.is_mapped(&mount.source) {
-            let unmapped = self.unmap(mount).await;
-            unmapped.map_err(|source| MountError::Unmap { device: mount.source.device(), source })?;
-        }
+    async fn mount_image(&self, mount: &Mount, image: RbdImage<'_>, claim: &VolumeClaim) -> Result<(), MountError> {
+        let name = || mount.source.device();
+        let _guard = self.lock_image(mount).await;
+        // A leftover mapping may have been fenced, and its cache is stale if another node has had the image since.
+        self.release(mount).await?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&mount.target);
+        created.map_err(|source| MountError::MountPoint { device: name(), source })?;
+        let device = image.attach(claim).await.map_err(|source| MountError::Attach { device: name(), source })?;
+        let failed = |source| MountError::Mount { device: name(), source };
+        self.mount_device(mount, &device).await.map_err(failed)?;
+        image.grow_filesystem(&device, &mount.target.to_string_lossy()).await.map_err(failed)?;
+        // Databases refuse to initialize a directory that is not empty. This keeps the directory if fsck has put files there.
+        let lost_and_found = mount.target.join("lost+found");
+        let _ = spawn_blocking(move || fs::remove_dir(lost_and_found)).await;
         Ok(())
     }
 
-    async fn unmap(&self, mount: &Mount) -> Result<(), MountHelperError> {
-        let VolumeSource::Rbd { pool, image, .. } = &mount.source else { return Ok(()) };
-        run(&self.find("rbd", "ceph-common")?, &["unmap".into(), format!("{pool}/{image}")]).await
+    async fn mount_device(&self, Mount { target, source }: &Mount, device: &str) -> Result<(), StorageToolError> {
+        let options = source.options();
+        let target = target.to_string_lossy();
+        self.tools.run("mount", &["-t", source.filesystem(), "-o", &options, device, &target]).await.map(drop)
     }
 
-    /// True if `source` is an RBD image that is mapped on this node.
-    fn is_mapped(&self, source: &VolumeSource) -> bool {
-        let VolumeSource::Rbd { pool, image, .. } = source else { return false };
-        let is = |file: PathBuf, name: &str| fs::read_to_string(file).is_ok_and(|text| text.trim() == name);
-        let devices = fs::read_dir(&self.mapped_images).into_iter().flatten().flatten().map(|device| device.path());
-        devices.into_iter().any(|device| is(device.join("pool"), pool) && is(device.join("name"), image))
-    }
-
-    /// Returns the commands that mount a volume, in order.
-    fn commands(&self, mount: &Mount) -> Result<Vec<(PathBuf, Vec<String>)>, MountHelperError> {
-        let mut commands = Vec::new();
-        match &mount.source {
-            VolumeSource::Host => return Ok(commands),
-            VolumeSource::Nfs { .. } => {
-                self.find("mount.nfs", "nfs-common")?;
-            }
-            VolumeSource::Rbd { pool, image, .. } => {
-                let rbd = self.find("rbd", "ceph-common")?;
-                // With `--exclusive`, Ceph also refuses a second node that tries to map it.
-                commands.push((rbd, vec!["map".into(), "--exclusive".into(), format!("{pool}/{image}")]));
-            }
+    async fn release(&self, mount: &Mount) -> Result<(), MountError> {
+        let failed = |source| MountError::Release { device: mount.source.device(), source };
+        if is_mounted(&mount.target) {
+            self.tools.run("umount", &[&mount.target.to_string_lossy()]).await.map_err(failed)?;
         }
-        // A tenant chooses what is mounted, so no file on it may grant privileges on this node. The last option wins.
-        let options = mount.source.options();
-        let mut arguments = ["-t", mount.source.filesystem(), "-o", &options].map(str::to_owned).to_vec();
-        arguments.extend([mount.source.device(), mount.target.display().to_string()]);
-        commands.push((self.find("mount", "mount")?, arguments));
-        Ok(commands)
+        let Some(image) = RbdImage::of(&self.tools, &mount.source) else { return Ok(()) };
+        // This detaches copies of the mount in private mount namespaces, which would keep the device busy.
+        let mount_point = mount.target.clone();
+        let _ = spawn_blocking(move || fs::remove_dir(mount_point)).await;
+        image.unmap().await.map_err(failed)
     }
 
-    fn find(&self, program: &'static str, package: &'static str) -> Result<PathBuf, MountHelperError> {
-        find_executable(program, &self.path, Path::new("/")).map_err(|_| MountHelperError::Missing { program, package })
+    async fn lock_image(&self, mount: &Mount) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.image_locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(mount.source.device()).or_default())
+        };
+        lock.lock_owned().await
     }
 }
 
 /// True if something is mounted on `directory`.
-fn is_mounted(directory: &Path) -> bool {
+pub(super) fn is_mounted(directory: &Path) -> bool {
     mounted_within(directory).any(|within| within.is_empty())
 }
 
@@ -161,122 +134,4 @@ fn mounted_within(directory: &Path) -> impl Iterator<Item = String> {
         (within.is_empty() || within.starts_with('/')).then(|| within.to_owned())
     };
     mounts.lines().filter_map(within).collect::<Vec<_>>().into_iter()
-}
-
-async fn run(program: &Path, arguments: &[String]) -> Result<(), MountHelperError> {
-    let command = format!("{} {}", program.display(), arguments.join(" "));
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    match tokio::time::timeout(MOUNT_TIMEOUT, output).await {
-        Ok(Ok(output)) if output.status.success() => Ok(()),
-        Ok(Ok(output)) => Err(MountHelperError::Failed {
-            command,
-            message: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        }),
-        Ok(Err(source)) => Err(MountHelperError::Spawn { command, source }),
-        Err(_) => Err(MountHelperError::Spawn { command, source: io::ErrorKind::TimedOut.into() }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    /// Creates programs that record their arguments. `mount` really mounts, but always a local directory. `rbd` lists the image that
-    /// is mapped, as the kernel does.
-    fn programs(directory: &Path, names: &[&str]) -> Mounter {
-        std::fs::create_dir_all(directory.join("export")).unwrap();
-        for name in names {
-            let real = match *name {
-                "mount" => {
-                    format!("for last; do :; done; exec /bin/mount --bind {0}/export \"$last\"", directory.display())
-                }
-                "umount" => "exec /bin/umount \"$@\"".to_owned(),
-                "rbd" => format!(
-                    "cd {}\nif [ $1 = unmap ]; then exec rm -r images/0; fi\n\
-                     mkdir -p images/0 && echo data > images/0/pool && echo db > images/0/name",
-                    directory.display()
-                ),
-                _ => "exit 0".to_owned(),
-            };
-            let text = format!("#!/bin/sh\necho \"{name} $*\" >> {}/called\n{real}\n", directory.display());
-            std::fs::write(directory.join(name), text).unwrap();
-            std::fs::set_permissions(directory.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
-        }
-        Mounter { path: directory.display().to_string(), mapped_images: directory.join("images") }
-    }
-
-    fn nfs(target: &Path) -> Mount {
-        let source = VolumeSource::Nfs {
-            server: "10.0.0.5".into(),
-            path: "/export/db".into(),
-            options: "hard".into(),
-            shared: false,
-        };
-        Mount { target: target.to_owned(), source }
-    }
-
-    fn rbd(target: &Path) -> Mount {
-        let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: "xfs".into() };
-        Mount { target: target.to_owned(), source }
-    }
-
-    #[test]
-    fn a_missing_program_is_named_with_its_package() {
-        let directory = tempfile::tempdir().unwrap();
-        let mounter = programs(directory.path(), &["mount", "umount"]);
-        let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
-        assert_eq!(missing(nfs(directory.path())), "mount.nfs not found on this node; install the package nfs-common");
-        assert_eq!(missing(rbd(directory.path())), "rbd not found on this node; install the package ceph-common");
-    }
-
-    #[tokio::test]
-    async fn an_image_that_is_mapped_but_not_mounted_is_unmapped() {
-        let directory = tempfile::tempdir().unwrap();
-        let mounter = programs(directory.path(), &["mount", "umount", "rbd"]);
-        let mapped = rbd(&directory.path().join("a"));
-        let mut other = rbd(&directory.path().join("b"));
-        other.source = VolumeSource::Rbd { pool: "data".into(), image: "other".into(), filesystem: "xfs".into() };
-        // The agent exits before it can mount the image.
-        let (program, arguments) = mounter.commands(&mapped).unwrap().remove(0);
-        run(&program, &arguments).await.unwrap();
-        let mounts = [mapped, other];
-        assert!(mounter.unmount(&mounts).await.is_empty());
-        assert!(mounter.unmount(&mounts).await.is_empty());
-        let called = std::fs::read_to_string(directory.path().join("called")).unwrap();
-        assert_eq!(called.lines().collect::<Vec<_>>(), ["rbd map --exclusive data/db", "rbd unmap data/db"]);
-    }
-
-    mod system {
-        use super::*;
-
-        #[tokio::test]
-        async fn mounts_once_and_unmounts_again() {
-            icefield_lab::require::root();
-            let directory = tempfile::tempdir().unwrap();
-            let mounter = programs(directory.path(), &["mount", "umount", "mount.nfs", "rbd"]);
-            let targets = ["a b", "c"].map(|name| directory.path().join(name));
-            targets.iter().for_each(|target| std::fs::create_dir(target).unwrap());
-            std::fs::write(directory.path().join("export/file"), "kept").unwrap();
-            let mounts = [nfs(&targets[0]), rbd(&targets[1])];
-            mounter.mount(&mounts).await.unwrap();
-            mounter.mount(&mounts).await.unwrap();
-            assert!(targets.iter().all(|target| target.join("file").exists() && is_mounted(target)));
-            assert!(mounter.unmount(&mounts).await.is_empty());
-            assert!(mounter.unmount(&mounts).await.is_empty());
-            assert!(targets.iter().all(|target| !target.join("file").exists() && !is_mounted(target)));
-            let called = std::fs::read_to_string(directory.path().join("called")).unwrap();
-            let [first, second] = targets.map(|target| target.display().to_string());
-            let expected = [
-                format!("mount -t nfs -o hard,nosuid,nodev 10.0.0.5:/export/db {first}"),
-                "rbd map --exclusive data/db".into(),
-                format!("mount -t xfs -o nosuid,nodev /dev/rbd/data/db {second}"),
-                format!("umount {first}"),
-                format!("umount {second}"),
-                "rbd unmap data/db".into(),
-            ];
-            assert_eq!(called.lines().collect::<Vec<_>>(), expected);
-        }
-    }
 }

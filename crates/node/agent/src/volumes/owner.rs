@@ -139,7 +139,7 @@ fn shift_acls(file: &Handle, ids: ContainerIds) -> io::Result<()> {
 
 /// Maps all files of an imported container volume into the ID range of its top directory. Somebody may have added files to the
 /// export, and [`change_owner`] judges a volume by that directory alone.
-pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
+pub(crate) fn unify_owners(directory: &Path) -> io::Result<()> {
     let root = Handle::open(directory)?;
     let Some(ids) = ContainerIds::containing(root.metadata().uid()) else { return Ok(()) };
     for entry in root.walk()? {

@@ -1,7 +1,6 @@
 //! The agent's API for volumes: servers measure and delete them, and other nodes copy those that move to them.
 
 use std::io;
-use std::path::PathBuf;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -10,16 +9,14 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use icefield_api::{ErrorCode, VolumeSize};
-use icefield_archive::pack_exactly;
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{Epoch, VolumeId};
-use icefield_runtime::data::VolumeDir;
-use icefield_runtime::process::lock_holder;
 use icefield_spec::{Bytes, Name};
 use rustix::fs::statvfs;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
+use super::send::send_volume;
 use super::{MEASURE_TIMEOUT, VolumeHolds, removal};
 use crate::api::error_response;
 
@@ -79,19 +76,12 @@ async fn send(
     else {
         return error_response(ErrorCode::NotFound, "no such volume is being moved to the requesting node");
     };
-    let volume = holds.store().dirs().volume(id);
-    // A process that this agent does not manage could still be writing.
-    if !sent.is_quiesced || !matches!(lock_holder(&volume.lock()), Ok(None)) {
-        return error_response(ErrorCode::Unavailable, "the volume's replica has not exited yet");
-    }
-    let to = sent.send.to.clone();
-    let data = volume.data();
-    let prepared =
-        spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURE_TIMEOUT)));
-    match prepared.await.map_err(io::Error::other).flatten() {
+    let data = holds.store().dirs().volume(id).data();
+    let measured = spawn_blocking(move || disk_usage(&data, MEASURE_TIMEOUT));
+    match measured.await.map_err(io::Error::other).flatten() {
         Ok(size) => {
-            tracing::info!(volume = %id, %to, size, "copying a volume to another node");
-            ([(SIZE_HEADER, size.to_string())], archive(volume.data())).into_response()
+            tracing::info!(volume = %id, to = %sent.send.to, size, "copying a volume to another node");
+            ([(SIZE_HEADER, size.to_string())], stream(holds, id, epoch)).into_response()
         }
         Err(error) => {
             tracing::warn!(volume = %id, %error, "cannot send a volume");
@@ -100,13 +90,13 @@ async fn send(
     }
 }
 
-/// Streams an archive of a volume's data. The stream is cut short if a file cannot be read.
-fn archive(data: PathBuf) -> Body {
+/// Streams an incremental copy of a volume. The stream is cut short if a file cannot be read, or the move is aborted.
+fn stream(holds: VolumeHolds, id: VolumeId, epoch: Epoch) -> Body {
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);
     spawn_blocking(move || {
-        if let Err(error) = pack_exactly(&[(VolumeDir::DATA_DIR_NAME, &data)], near) {
-            tracing::warn!(directory = %data.display(), %error, "cannot copy a volume to another node");
+        if let Err(error) = send_volume(&holds, id, epoch, near) {
+            tracing::warn!(volume = %id, %error, "cannot copy a volume to another node");
         }
     });
     Body::from_stream(ReaderStream::with_capacity(far, BUFFER_SIZE))

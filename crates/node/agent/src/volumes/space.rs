@@ -12,7 +12,7 @@ const RESERVED_BYTES: u64 = 256 << 20;
 const CHECK_EVERY_BYTES: u64 = 32 << 20;
 
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
-pub(super) fn available_space(directory: &Path) -> io::Result<u64> {
+pub(crate) fn available_space(directory: &Path) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
     let disk = statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES))

@@ -1,6 +1,6 @@
 //! The volumes on the node's own disk. Only this module creates them, and writes their metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -15,7 +15,9 @@ use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx, syncfs};
 
+use super::btrfs;
 use super::removal::{delete_removed, move_to_trash};
+use crate::backups::dump::discard_load;
 
 /// The volumes on the node's disk. All methods block.
 #[derive(Debug, Clone)]
@@ -40,6 +42,8 @@ pub(crate) struct Scan {
     pub(crate) volumes: BTreeMap<VolumeId, StoredVolume>,
     /// The desired volumes that could not be prepared.
     pub(crate) errors: BTreeMap<VolumeId, io::Error>,
+    /// The volumes with a restored dump that has not been loaded yet.
+    pub(crate) pending_loads: BTreeSet<VolumeId>,
 }
 
 impl VolumeStore {
@@ -74,7 +78,13 @@ impl VolumeStore {
                 scan.volumes.extend(self.inspect(id).map(|stored| (id, stored)));
             }
         }
+        scan.pending_loads = scan.volumes.keys().copied().filter(|id| self.has_pending_load(*id)).collect();
         Ok(scan)
+    }
+
+    /// Returns true if the volume's data may be incomplete, because its restored dump has not been loaded yet.
+    pub(crate) fn has_pending_load(&self, id: VolumeId) -> bool {
+        self.dirs.volume(id).pending_load().try_exists().unwrap_or(true)
     }
 
     /// Returns the on-disk state of a volume; `None` if it has no data directory. A symlink does not count, because the agent would chown
@@ -92,6 +102,9 @@ impl VolumeStore {
     /// The disk does not have the copy that is to be sent, or cannot be written.
     pub(crate) fn seal(&self, send: &VolumeSend) -> io::Result<()> {
         let _changes = self.lock();
+        if self.has_pending_load(send.original.id) {
+            return Err(io::Error::other("the volume is still being restored from a dump"));
+        }
         let stored = self.inspect(send.original.id);
         let sealed = VolumeMetadata::seal(send, stored.as_ref());
         self.write(
@@ -105,6 +118,7 @@ impl VolumeStore {
     /// # Errors
     /// The disk cannot be written, or has a copy of the volume already.
     pub(crate) fn add_copy(&self, staged: &Path, metadata: &VolumeMetadata) -> io::Result<()> {
+        btrfs::convert_to_subvolume(&VolumeDir::new(staged).data())?;
         write_metadata(&VolumeDir::new(staged), metadata)?;
         syncfs(File::open(staged)?)?;
         fs::rename(staged, self.dirs.volume(metadata.id).root())?;
@@ -119,13 +133,17 @@ impl VolumeStore {
     pub(crate) fn import(&self, staged: &Path, volumes: &BTreeMap<Name, VolumeId>) -> io::Result<()> {
         for (key, id) in volumes {
             let data = self.dirs.volume(*id).data();
-            let device = fs::metadata(&data).map_err(|error| io::Error::other(format!("volume {key}: {error}")))?.dev();
+            // Not that of `data`: a btrfs subvolume has its own device number.
+            let device = fs::metadata(data.join(".."))
+                .map_err(|error| io::Error::other(format!("volume {key}: {error}")))?
+                .dev();
             if is_mount_point(&data) || device != fs::metadata(staged)?.dev() {
                 return Err(io::Error::other(format!("the volume {key} is on a separate file system")));
             }
             create_directory(&staged.join(key.as_str()))?;
             super::owner::unify_owners(&staged.join(key.as_str()))?;
             fs::rename(staged.join(key.as_str()), staged.join(id.to_string()))?;
+            btrfs::convert_to_subvolume(&staged.join(id.to_string()))?;
         }
         syncfs(File::open(staged)?)?;
         let _changes = self.lock();
@@ -145,6 +163,7 @@ impl VolumeStore {
             if volume.data().exists() {
                 move_to_trash(&self.dirs, &volume.data())?;
             }
+            discard_load(&volume)?;
             fs::rename(imported.join(id.to_string()), volume.data())?;
             sync_directory(volume.root())?;
         }
@@ -156,7 +175,8 @@ impl VolumeStore {
     fn write(&self, metadata: &VolumeMetadata, is_new: bool) -> io::Result<()> {
         let volume = self.dirs.volume(metadata.id);
         if is_new {
-            create_directory(&volume.data())?;
+            create_directory(volume.root())?;
+            btrfs::create_subvolume(&volume.data()).or_else(|_| create_directory(&volume.data()))?;
             sync_directory(&self.dirs.volumes())?;
             sync_directory(self.dirs.root())?;
         }

@@ -205,6 +205,7 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        backups: icefield_plan::PlannedBackups::default(),
         recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),

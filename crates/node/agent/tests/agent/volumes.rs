@@ -63,12 +63,13 @@ async fn a_failed_mount_reports_the_missing_tool() {
     let fixture = Fixture::running().await;
     fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     let mut unit = exec(&["sleep", "1000"]);
-    let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
+    let source =
+        VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4(), size: None };
     unit.volumes.insert(name("data"), Volume { source, ..Volume::default() });
     fixture.want(1, &[("db/0", &unit)]);
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();
     // If Ceph's programs are installed, they find no cluster.
-    let expected = ["rbd not found on this node; install the package ceph-common", "rbd map"];
+    let expected = ["rbd not found on this node; install the package ceph-common", "rbd info"];
     assert!(expected.iter().any(|part| message.contains(part)), "{message}");
 }

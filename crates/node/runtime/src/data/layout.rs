@@ -36,9 +36,10 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// network/               the node's part of the cluster network, and its private namespace in user mode
 /// mounts/web-3/data/     the mount point of a network volume of web/3
 /// volumes/vol-…/         a volume on this disk, which stays when its replica goes
-/// volumes/.incomplete/   volumes that are being copied to this node
+/// volumes/.incomplete/   volumes that are being copied to this node, and copies that are being backed up
 /// volumes/.imported/     the complete data of an import, until it has replaced that of its volumes
 /// volumes/.removed/      volumes that are being removed
+/// backups/repo-…/        a restic repository that this node stores for a volume
 /// private                secrets, in memory: see [`super::private`]
 /// private/mesh/          the configuration of the mesh proxy, with the keys of services
 /// private/web-3/         the files of web/3 with secrets, and its secret variables until it has read them
@@ -58,6 +59,7 @@ pub struct DataDir {
 /// start-error            the reason why it could not be started
 /// ready, outcome.json    the progress of a container or a virtual machine, from its monitor
 /// fence                  the time until which a singleton may run
+/// frozen                 exists while its processes may be frozen
 /// healthy.json           exists as long as the replica is healthy
 /// log, log.1, log.2, …   its output, newest first
 /// work/                  its own directory
@@ -76,6 +78,8 @@ pub struct ReplicaDir {
 /// volume.json            its identity and epoch; see [`icefield_api::VolumeMetadata`]
 /// lock                   locked by the supervisor whose replica uses it
 /// data/                  the directory that the replica gets
+/// seeded-…               marks a path of it that an image must not seed again
+/// dump, load.json        a restored dump and the command that loads it, until that has succeeded
 /// ```
 #[derive(Debug, Clone)]
 pub struct VolumeDir {
@@ -227,6 +231,10 @@ impl DataDir {
         self.volumes().join(".removed")
     }
 
+    pub fn backup_repositories(&self) -> PathBuf {
+        self.root.join("backups")
+    }
+
     pub fn private(&self) -> PathBuf {
         self.root.join("private")
     }
@@ -285,6 +293,10 @@ impl DataDir {
 impl VolumeDir {
     /// The name of the directory with the data.
     pub const DATA_DIR_NAME: &str = "data";
+    /// The name of the file with a dump.
+    pub const DUMP_FILE_NAME: &str = "dump";
+    /// The prefix of the markers for paths that have been seeded.
+    pub const SEEDED_PREFIX: &str = "seeded-";
 
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
@@ -300,6 +312,14 @@ impl VolumeDir {
 
     pub fn lock(&self) -> PathBuf {
         self.root.join("lock")
+    }
+
+    pub fn dump(&self) -> PathBuf {
+        self.root.join(Self::DUMP_FILE_NAME)
+    }
+
+    pub fn pending_load(&self) -> PathBuf {
+        self.root.join("load.json")
     }
 
     pub fn data(&self) -> PathBuf {
@@ -358,6 +378,10 @@ impl ReplicaDir {
 
     pub fn healthy(&self) -> PathBuf {
         self.root.join("healthy.json")
+    }
+
+    pub fn frozen(&self) -> PathBuf {
+        self.root.join("frozen")
     }
 
     pub fn fence(&self) -> PathBuf {

@@ -183,6 +183,13 @@ pub struct SandboxSpec {
     pub(crate) settings: serde_json::Value,
 }
 
+impl SandboxSpec {
+    /// True for a virtual machine, whose volumes are disk images.
+    pub fn is_vm(&self) -> bool {
+        self.driver.ends_with("-qemu") || self.driver.ends_with("-firecracker")
+    }
+}
+
 /// A volume of a replica that must be mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {

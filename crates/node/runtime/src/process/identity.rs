@@ -22,7 +22,11 @@ pub struct Process {
 impl Process {
     /// Returns the process that has the PID `pid` now.
     pub fn of(pid: u32) -> io::Result<Self> {
-        Ok(Self { pid, start: Entry::read(pid)?.start, boot: boot_id()? })
+        Self::of_entry(&Entry::read(pid)?)
+    }
+
+    pub(crate) fn of_entry(entry: &Entry) -> io::Result<Self> {
+        Ok(Self { pid: entry.pid, start: entry.start, boot: boot_id()? })
     }
 
     /// Returns the identity of an exited process with this PID.

@@ -27,6 +27,15 @@ pub fn signal_process(process: &Process, signal: Signal) {
     }
 }
 
+/// Sends `signal` to `process`, even if its main thread has exited and only other threads run.
+pub(crate) fn signal_threads(process: &Process, signal: Signal) {
+    if Process::of(process.pid).is_ok_and(|current| current == *process)
+        && let Some(pid) = number(process.pid)
+    {
+        let _ = kill_process(pid, signal);
+    }
+}
+
 /// Sends `signals`, one after the other, to every descendant of the calling process, which must be a child subreaper.
 ///
 /// Each process group gets a signal as a whole, so that no member escapes it by starting another process meanwhile.

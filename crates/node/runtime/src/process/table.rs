@@ -2,17 +2,17 @@ use std::io;
 
 /// The fields of `/proc/PID/stat` that are needed here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) pid: u32,
+pub(crate) struct Entry {
+    pub(crate) pid: u32,
     /// The process name (`comm`), truncated to 15 bytes by the kernel.
-    pub(super) name: String,
-    pub(super) state: char,
-    pub(super) parent: u32,
+    pub(crate) name: String,
+    pub(crate) state: char,
+    pub(crate) parent: u32,
     /// The process group ID.
-    pub(super) group: u32,
-    pub(super) session: u32,
+    pub(crate) group: u32,
+    pub(crate) session: u32,
     /// The start time, in clock ticks since boot.
-    pub(super) start: u64,
+    pub(crate) start: u64,
 }
 
 /// Reads a file of `/proc` or `/sys`. These have no size, so `fs::read` would find the end by many small reads.
@@ -24,7 +24,7 @@ pub fn read_kernel_file(path: impl AsRef<std::path::Path>) -> io::Result<String>
 }
 
 impl Entry {
-    pub(super) fn read(pid: u32) -> io::Result<Self> {
+    pub(crate) fn read(pid: u32) -> io::Result<Self> {
         Self::parse(&read_kernel_file(format!("/proc/{pid}/stat"))?)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat")))
     }
@@ -47,16 +47,22 @@ impl Entry {
     }
 
     /// True if the process has exited. That includes a zombie, whose parent has not reaped it yet.
-    pub(super) const fn has_exited(&self) -> bool {
+    pub(crate) const fn has_exited(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 }
 
 /// Returns all processes in no particular order. Those that exit meanwhile are omitted.
-pub(super) fn all() -> Vec<Entry> {
+pub(crate) fn all() -> Vec<Entry> {
     let Ok(directory) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = directory.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter_map(|pid| Entry::read(pid).ok()).collect()
+}
+
+/// Returns the state of each thread of a process; none if it is gone.
+pub(crate) fn thread_states(pid: u32) -> impl Iterator<Item = char> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| Some(Entry::parse(&read_kernel_file(thread.path().join("stat")).ok()?)?.state))
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@
 //! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
 //! the network of a container, `shim mounts` its volumes, `shim network` has the helpers of [`crate::network`], and `shim guest` runs within a virtual machine (`guest`).
 //!
+//! `shim freeze` pauses replicas for a backup ([`crate::freeze`]).
+//!
 //! To stop a replica, the agent writes a `StopRequest` to the directory and sends the supervisor SIGTERM. The supervisor sends the stop
 //! signal to the workload and its descendants, and kills whatever remains after the grace period (`running_program`).
 //!
@@ -35,6 +37,7 @@ pub use fence::extend_deadline;
 pub use supervise::STARTED_LINE;
 
 use crate::driver::{network_hook, set_up_mounts};
+use crate::freeze::freeze_main;
 use crate::guest::guest_main;
 use crate::launch::{EXIT_INTERNAL_ERROR, Task};
 use crate::network::network_main;
@@ -55,6 +58,7 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
         },
         [Some("pack"), _, _] => task(Task::Pack(PathBuf::from(&args[2]))),
         [Some("unpack"), _, _] => task(Task::Unpack(PathBuf::from(&args[2]))),
+        [Some("freeze"), Some(limit), ..] => freeze_main(limit, &args[2..]),
         [Some("hook"), _] => network_hook(&PathBuf::from(&args[1])),
         [Some("network"), ..] => network_main(&args[1..]),
         [Some("mounts"), _] => set_up_mounts(&PathBuf::from(&args[1])),

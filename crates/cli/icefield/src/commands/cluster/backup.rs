@@ -1,116 +1,87 @@
-use std::fs;
-use std::fs::File;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use icefield_api::BackupKeyRequest;
+use icefield_api::operations::{GetClusterBackups, RequestClusterBackup};
+use icefield_api::{ClusterBackupKind, ClusterBackupStatus};
 use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_secrets::{RecoveryKey, ServerKey};
 
+use super::new_file::NewFile;
 use crate::args::ClusterArgs;
 use crate::render::size;
 use crate::{connect, output};
 
-/// Backs up the cluster state to a file
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for which the cluster may be unreachable while it runs a backup.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Backs up the control plane now
 ///
-/// `icefield cluster restore` creates a new cluster from it. Secrets and the CA's private key are encrypted, and only the key written to
-/// --key-out decrypts them. Store that key separately.
+/// The backup goes to the target of `cluster(backup = …)`, and holds the state, secrets, git repositories and packages. A file holds only
+/// the state and the encrypted secrets. Restoring either needs the key from `icefield cluster recovery-key`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to write; it must not exist yet
-    file: PathBuf,
-    /// The file for the key that decrypts the backup's secrets; it must not exist yet
-    #[arg(long, value_name = "FILE")]
-    key_out: Option<PathBuf>,
+    /// Write this file instead; it must not exist yet
+    file: Option<PathBuf>,
+    /// Take no backup, but restore the last one as a test
+    #[arg(long, conflicts_with = "file")]
+    verify: bool,
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     let runtime = connect::runtime()?;
-    // Both files are created before the cluster is asked for anything: a backup without its key is worth little.
-    let file = NewFile::create(&arguments.file)?;
-    let key_file = arguments.key_out.as_ref().map(NewFile::create).transpose()?;
-    // The key is fetched before and after the state. If it was changed in between, it may not fit the backup.
-    let before = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
-    let content = runtime.block_on(client.backup())?;
-    let after = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
-    if before.as_ref().map(RecoveryKey::reveal) != after.as_ref().map(RecoveryKey::reveal) {
-        return Err(CommandError::new("the encryption key was rotated during the backup; nothing was written")
-            .hint("retry the backup"));
-    }
-    let path = arguments.file.display();
-    // The key is written first, so that a full disk never leaves a backup without its key.
-    let key_path = match (key_file, after) {
-        (Some(file), Some(key)) => Some(file.finish(key.reveal().as_bytes())?),
-        _ => None,
-    };
-    file.finish(&content)?;
-    output::line(&format!("saved the cluster state to {path} ({})", size(content.len() as u64)))?;
-    match (&arguments.key_out, key_path) {
-        (Some(_), Some(path)) => {
-            let path = path.display();
-            output::line(&format!("saved the decryption key to {path}; store it separately from the backup"))?;
-        }
-        (Some(_), None) => output::line("the backup contains nothing encrypted, so no key is needed")?,
-        (None, _) if !runtime.block_on(has_secrets(&client))? => {}
-        (None, _) => output::line(
-            "secrets and the CA's private key are encrypted in the backup: `icefield cluster backup --key-out KEY` also saves the \
-             decryption key; without it, a restore creates a new CA and every machine must rejoin",
-        )?,
+    match &arguments.file {
+        Some(path) => runtime.block_on(save(&client, path))?,
+        None if arguments.verify => runtime.block_on(run_on_leader(&client, ClusterBackupKind::Verify))?,
+        None => runtime.block_on(run_on_leader(&client, ClusterBackupKind::Backup))?,
     }
     Ok(0)
 }
 
-/// Returns true if the cluster has secrets or a certificate authority.
-async fn has_secrets(client: &Client) -> Result<bool, CommandError> {
-    Ok(!client.ca().await?.authorities.is_empty() || !client.secrets().await?.secrets.is_empty())
+async fn save(client: &Client, path: &Path) -> Result<(), CommandError> {
+    let file = NewFile::create(path)?;
+    let content = client.backup().await?;
+    file.finish(&content)?;
+    output::line(&format!("saved the cluster state to {} ({})", path.display(), size(content.len() as u64)))?;
+    output::line(
+        "restoring its secrets and its CA needs the key from `icefield cluster recovery-key`; store that separately",
+    )
 }
 
-/// Fetches the cluster's encryption key, if there is one. It is sealed to this process in transit.
-async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
-    let own = ServerKey::generate();
-    let response = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
-    let Some(sealed) = response.sealed else { return Ok(None) };
-    let key = RecoveryKey::unseal(&own, &sealed);
-    key.map(Some).map_err(|error| CommandError::caused_by("cannot read the encryption key", &error))
+async fn run_on_leader(client: &Client, kind: ClusterBackupKind) -> Result<(), CommandError> {
+    let (noun, outcome) = match kind {
+        ClusterBackupKind::Backup => ("backup", "backed up the control plane to"),
+        ClusterBackupKind::Verify => ("test restore", "the control plane can be restored from"),
+    };
+    let request = client.call(RequestClusterBackup, [], &kind).await?;
+    output::print_to_stderr(&format!("waiting for the leader's {noun}; Ctrl-C does not stop it\n"));
+    let status = wait_until_served(client, kind, &request).await?;
+    if let Some(error) = &status.runs(kind).error {
+        return Err(CommandError::new(format!("the {noun} of the control plane failed")).cause(error.to_string()));
+    }
+    let snapshot = status.latest.map(|latest| format!(": snapshot {:.8} ({})", latest.id, size(latest.bytes)));
+    output::line(&format!("{outcome} {}{}", status.target, snapshot.unwrap_or_default()))
 }
 
-/// A new private file, deleted on drop unless it was finished.
-struct NewFile<'a> {
-    path: &'a Path,
-    file: File,
-    is_finished: bool,
-}
-
-impl<'a> NewFile<'a> {
-    fn create(path: &'a PathBuf) -> Result<Self, CommandError> {
-        let file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| {
-            let failed = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
-            match error.kind() {
-                ErrorKind::AlreadyExists => failed.hint("existing files are not overwritten; choose another name"),
-                _ => failed,
+/// Waits for the end of a run that began after `request`.
+async fn wait_until_served(
+    client: &Client,
+    kind: ClusterBackupKind,
+    request: &ClusterBackupStatus,
+) -> Result<ClusterBackupStatus, CommandError> {
+    let mut last_response = Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match client.call(GetClusterBackups, [], &()).await {
+            Ok(status) if status.since != request.since => {
+                return Err(CommandError::new("the backup target has changed").hint("run the command again"));
             }
-        })?;
-        Ok(Self { path, file, is_finished: false })
-    }
-
-    /// Writes the content and syncs it to disk.
-    fn finish(mut self, content: &[u8]) -> Result<&'a Path, CommandError> {
-        let written = self.file.write_all(content).and_then(|()| self.file.sync_all());
-        written.map_err(|error| CommandError::caused_by(format!("cannot write {}", self.path.display()), &error))?;
-        self.is_finished = true;
-        Ok(self.path)
-    }
-}
-
-impl Drop for NewFile<'_> {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            // An error here would hide the one that ended the command.
-            let _ = fs::remove_file(self.path);
+            Ok(status) if status.runs(kind).served >= request.runs(kind).requested => return Ok(status),
+            Ok(_) => last_response = Instant::now(),
+            Err(error) if error.is_transient() && last_response.elapsed() < OUTAGE_TIMEOUT => {}
+            Err(error) => return Err(error.into()),
         }
     }
 }

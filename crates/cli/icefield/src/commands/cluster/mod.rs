@@ -5,8 +5,11 @@ pub(crate) mod backup;
 pub(crate) mod history;
 pub(crate) mod member;
 pub(crate) mod metrics;
+mod new_file;
+mod promote;
 pub(crate) mod rebalance;
 pub(crate) mod recover;
+pub(crate) mod recovery_key;
 pub(crate) mod restore;
 pub(crate) mod security;
 mod upgrade;
@@ -35,7 +38,9 @@ enum ClusterCommand {
     Audit(audit::AuditArgs),
     Security(security::SecurityArgs),
     Backup(backup::BackupArgs),
+    RecoveryKey(recovery_key::RecoveryKeyArgs),
     Restore(restore::RestoreArgs),
+    Promote(promote::PromoteClusterArgs),
     Recover(recover::RecoverArgs),
     Xds(xds::XdsArgs),
 }
@@ -59,7 +64,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ClusterAdminArgs) -> Result
         ClusterCommand::Audit(arguments) => audit::run(cluster, arguments),
         ClusterCommand::Security(arguments) => security::run(cluster, arguments),
         ClusterCommand::Backup(arguments) => backup::run(cluster, arguments),
+        ClusterCommand::RecoveryKey(arguments) => recovery_key::run(cluster, arguments),
         ClusterCommand::Restore(arguments) => restore::run(arguments),
+        ClusterCommand::Promote(arguments) => promote::run(cluster, arguments),
         ClusterCommand::Recover(arguments) => recover::run(arguments),
         ClusterCommand::Xds(arguments) => xds::run(cluster, arguments),
     }

@@ -68,7 +68,12 @@ fn cluster_findings(cluster: &ClusterArgs) -> Vec<Finding> {
 }
 
 async fn fetch_facts(client: &Client) -> Result<ClusterFacts, ClientError> {
+    let status = client.status(None, connect::NO_WAIT).await?;
+    let is_reminder =
+        |condition: &icefield_api::Condition| condition.kind == icefield_api::ConditionKind::RecoveryKeyNotExported;
     Ok(ClusterFacts {
+        is_key_exported: status.cluster_backup.is_some() && !status.conditions.iter().any(is_reminder),
+        scheduled_backup: status.cluster_backup.and_then(|backup| backup.latest).map(|latest| latest.time),
         tokens: client.tokens().await?.tokens,
         join_tokens: client.join_tokens().await?.tokens,
         authorities: client.ca().await?,

@@ -45,14 +45,13 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
             require_confirmation("Continue?")?;
         }
     }
-    let begin = Instant::now();
     client.move_volumes(owner, node).await?;
     if arguments.no_wait {
         output::line("the move has started; check progress with `icefield volume list`")?;
         return Ok(0);
     }
     output::print_to_stderr(&format!("Ctrl-C does not stop the move; `icefield volume cancel {owner}` does\n"));
-    watch(client, owner).await?;
+    let last_seen_running = watch(client, owner).await?;
     let volumes = client.volumes().await?.volumes;
     let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
         return Err(CommandError::new(format!("{owner} no longer has these volumes"))
@@ -68,7 +67,7 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     }
     let healthy = wait_until_healthy(client, owner).await?;
     output::line(&match healthy {
-        true => format!("{owner} runs there; it was down for {}", seconds(begin.elapsed())),
+        true => format!("{owner} runs there; it was down for about {}", seconds(last_seen_running.elapsed())),
         false => format!("{owner} is not healthy yet; check `icefield status {}`", owner.service),
     })?;
     Ok(u8::from(!healthy))
@@ -89,13 +88,17 @@ fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> St
     let time = Duration::from_secs(size.get() / ASSUMED_RATE + 1);
     let users: Vec<&str> = sharing.iter().map(|user| user.as_str()).collect();
     let stopped = if users.is_empty() { owner.to_string() } else { users.join(", ") };
-    format!("{sizes}\n{stopped} will be down during the copy: about {} at 1 Gbit/s", seconds(time))
+    format!(
+        "{sizes}\nthe copy takes about {} at 1 Gbit/s; {stopped} will be stopped only for the last changes",
+        seconds(time)
+    )
 }
 
-/// Shows the progress of a move until it is over.
-async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError> {
+/// Shows the progress of a move until it is over. Returns the last time when it was seen before its cutover.
+async fn watch(client: &Client, owner: &VolumeOwner) -> Result<Instant, CommandError> {
     let mut live = LiveText::new(Term::stderr());
     let mut first = None;
+    let mut last_seen_running = Instant::now();
     loop {
         let volumes = match client.volumes().await {
             Err(error) if error.is_transient() => {
@@ -104,13 +107,18 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
             }
             volumes => volumes?.volumes,
         };
-        let Some(moving) = volumes.into_iter().filter(|volume| volume.owner == *owner).find_map(|volume| volume.moving)
-        else {
-            return live.show("");
+        let moves = volumes.into_iter().filter(|volume| volume.owner == *owner).filter_map(|volume| volume.moving);
+        // The largest volume that has not caught up decides how long it takes.
+        let Some(moving) = moves.max_by_key(|moving| moving.progress.map(|progress| progress.total)) else {
+            return live.show("").map(|()| last_seen_running);
         };
+        if moving.cutover.is_none() {
+            last_seen_running = Instant::now();
+        }
         if live.is_live() {
             let text = match moving.progress {
-                None => format!("stopping {owner}"),
+                None if moving.cutover.is_some() => format!("stopping {owner} to copy the last changes"),
+                None => format!("copying while {owner} runs"),
                 Some(now) => {
                     let (start, before) = *first.get_or_insert((Instant::now(), now));
                     progress(now, start.elapsed(), before)

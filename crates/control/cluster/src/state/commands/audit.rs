@@ -68,13 +68,16 @@ impl Command {
                 Some(format!("{}, GitOps source {url}", StackName::describe(change.stack.as_ref())))
             }
             Self::Node { node, action, .. } => Some(format!("node {node}, {}", word(*action))),
+            Self::Backup { step, .. } => step.subject(),
             Self::Volume { step, .. } => Some(match step {
                 VolumeStep::Release { owner } => format!("volumes of {owner}, released"),
                 VolumeStep::Use(choice) => format!("volumes of {} on {}, chosen", choice.owner, choice.node),
                 VolumeStep::Detach(detach) => format!("volume {} of {}, detached", detach.key, detach.service),
                 VolumeStep::Remove(removal) => format!("volumes of {} on {}, removed", removal.owner, removal.node),
                 VolumeStep::Move { owner, node } => format!("volumes of {owner}, to {node}"),
-                VolumeStep::CompleteMove { replica, .. } | VolumeStep::AbortMove { replica, .. } => {
+                VolumeStep::BeginCutover { replica, .. }
+                | VolumeStep::CompleteMove { replica, .. }
+                | VolumeStep::AbortMove { replica, .. } => {
                     format!("volumes of {replica}, move")
                 }
                 VolumeStep::Sync { .. } | VolumeStep::Resume { .. } => return None,

@@ -68,6 +68,26 @@ impl Author {
 }
 
 impl crate::state::State {
+    /// Checks that `author` may access the backups of `owner`, whose service or environment may be gone.
+    ///
+    /// # Errors
+    /// The owner is outside the author's namespaces.
+    pub fn check_backup_access(
+        &self,
+        owner: &icefield_api::VolumeOwner,
+        author: &Author,
+    ) -> Result<(), AccessRejection> {
+        if crate::access::Scope::new(self, &author.namespaces).has(&owner.service) {
+            return Ok(());
+        }
+        Err(AccessRejection::Service {
+            author: author.actor.clone(),
+            allowed: author.namespaces.clone(),
+            service: owner.service.clone(),
+            namespace: owner.service.namespace().and_then(|namespace| Name::new(namespace).ok()),
+        })
+    }
+
     /// Like [`Author::check_team`], and rejects an environment in the place of a team: as a team, it would have no quota.
     ///
     /// # Errors

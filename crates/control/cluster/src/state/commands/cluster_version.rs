@@ -50,9 +50,11 @@ impl Command {
             | Self::Notified { .. }
             | Self::Trust { .. }
             | Self::Secret { .. }
+            | Self::DisasterRecovery { .. }
             | Self::Upgrade { .. }
             | Self::Condition { .. }
             | Self::Volume { .. }
+            | Self::Backup { .. }
             | Self::Audit { .. } => ClusterVersion::FIRST,
         }
     }

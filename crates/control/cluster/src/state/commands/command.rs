@@ -295,6 +295,13 @@ pub enum Command {
         /// The step to apply.
         step: SecretStep,
     },
+    /// Requests or records a backup of the control plane, or promotes a standby.
+    DisasterRecovery {
+        /// The timestamp of the command.
+        at: Timestamp,
+        /// The step to apply.
+        step: crate::state::DisasterRecoveryStep,
+    },
     /// Raises the cluster version. The leader proposes it once every server supports that version.
     Upgrade {
         /// The new cluster version.
@@ -322,6 +329,13 @@ pub enum Command {
         at: Timestamp,
         /// The step to apply.
         step: VolumeStep,
+    },
+    /// Changes the backups of volumes.
+    Backup {
+        /// The timestamp of the command.
+        at: Timestamp,
+        /// The step to apply.
+        step: crate::state::BackupStep,
     },
     /// Adds an entry to the audit log for something that changes nothing else: a rejection, a backup, a node that read
     /// secrets.

@@ -50,8 +50,11 @@ impl State {
         let last_event = self.last_event;
         let volumes = self.volumes.clone();
         let moves = self.moves.clone();
+        let backups = self.backups.clone();
         let applied = self.execute_as(version, command, author.as_ref());
-        self.refresh_node_configs(&self.nodes_with_changed_volumes(&volumes, &moves));
+        let mut changed_nodes = self.nodes_with_changed_volumes(&volumes, &moves);
+        changed_nodes.extend(self.nodes_with_changed_backups(&backups));
+        self.refresh_node_configs(&changed_nodes);
         self.set_event_clock_error(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
             if lasting != self.scales {
@@ -92,6 +95,9 @@ impl State {
             }
             Command::RolloutAction { service, .. } | Command::Scale { service, .. } => {
                 self.check_namespace_of(service, author)
+            }
+            Command::Backup { step, .. } => {
+                step.owners().into_iter().try_for_each(|owner| self.check_backup_access(owner, author))
             }
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
@@ -137,7 +143,7 @@ impl State {
         let effect = match command {
             Command::Apply { at, spec, expect } => match self.outdated(at, &spec, expect) {
                 Some(outdated) => return Applied::Outdated(outdated),
-                None => self.apply_spec(version, at, spec),
+                None => self.apply_spec(version, at, spec).inspect(|_| self.follow_cluster_backup_target(at)),
             },
             // `apply` has already converted it into an apply of the merged spec.
             Command::Declare { .. } => Ok(Effect::Nothing),
@@ -181,9 +187,11 @@ impl State {
             Command::Note { at, notes } => Ok(self.note(at, notes)),
             Command::Trust { at, step } => self.trust_step(at, step),
             Command::Secret { at, step } => self.secret_step(version, at, step),
+            Command::DisasterRecovery { at, step } => Ok(self.disaster_recovery_step(at, step)),
             Command::Upgrade { to } => Ok(self.upgrade(to)),
             Command::Condition { at, node_condition, step } => Ok(self.node_condition(at, node_condition, step)),
             Command::Notified { receiver, firing } => Ok(self.set_notified(receiver, firing)),
+            Command::Backup { at, step } => self.backup_step(version, at, step),
             Command::Volume { at, step } => self.volume_step(version, at, step),
             Command::Audit { facts } => {
                 self.audit.add(facts);

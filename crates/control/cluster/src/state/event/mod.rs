@@ -3,6 +3,7 @@
 //! They are stored as structured data, so that two releases that word an event differently still hold the same state.
 //! [`EventRecord::message`] formats an event when it is read.
 
+mod backup;
 mod condition;
 mod job;
 mod log;
@@ -24,6 +25,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Nanos, ServiceName, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use self::backup::BackupEvent;
 pub use self::condition::NodeConditionEvent;
 pub use self::job::JobEvent;
 pub(crate) use self::log::EventBatch;
@@ -96,6 +98,13 @@ pub enum EventDetails {
     },
     /// Volumes have changed.
     Volume(VolumeEvent),
+    /// A backup or restore of volumes.
+    Backup {
+        /// The owner of the volumes.
+        owner: icefield_api::VolumeOwner,
+        /// The event.
+        event: BackupEvent,
+    },
     /// A rebalance started or ended.
     Rebalance(RebalanceEvent),
     /// A run of a job began, failed or ended.
@@ -189,7 +198,7 @@ impl EventDetails {
             Self::Rollout { .. } => EventKind::Rollout,
             Self::System { event, .. } => event.kind(),
             Self::Node { .. } => EventKind::Node,
-            Self::Placement { .. } | Self::Volume(_) | Self::Rebalance(_) => EventKind::Placement,
+            Self::Placement { .. } | Self::Volume(_) | Self::Backup { .. } | Self::Rebalance(_) => EventKind::Placement,
             Self::Job { .. } => EventKind::Job,
             Self::Trust(_) => EventKind::Trust,
             Self::Secret(_) => EventKind::Secret,
@@ -206,6 +215,7 @@ impl EventDetails {
             Self::Rollout { subject: RolloutSubject::Base(base), .. } => format!("base {base}"),
             Self::System { node, .. } | Self::Node { node, .. } => format!("node {node}"),
             Self::Placement { replica, .. } => replica.to_string(),
+            Self::Backup { owner, .. } => owner.to_string(),
             Self::Volume(event) => event.subject(),
             Self::Rebalance(RebalanceEvent::Reserved { .. } | RebalanceEvent::Released { .. }) => "reservations".into(),
             Self::Rebalance(_) => "rebalance".into(),
@@ -225,6 +235,7 @@ impl EventDetails {
             Self::System { event, .. } => event.message(),
             Self::Node { event, .. } => event.message(),
             Self::Placement { event, .. } => event.message(),
+            Self::Backup { event, .. } => event.message(),
             Self::Volume(event) => event.message(),
             Self::Rebalance(event) => event.message(),
             Self::Job { event, .. } => event.message(),

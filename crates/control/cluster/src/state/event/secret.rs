@@ -18,6 +18,11 @@ pub enum SecretEvent {
         /// The jobs that keep the earlier version until the next apply.
         later: TruncatedList<ServiceName>,
     },
+    /// A secret was created with a random value.
+    Generated {
+        /// The name and namespace of the secret.
+        id: SecretId,
+    },
     /// A secret was removed.
     Removed {
         /// The name and namespace of the secret.
@@ -37,7 +42,7 @@ pub enum SecretEvent {
 impl SecretEvent {
     pub(super) fn subject(&self) -> String {
         match self {
-            Self::Set { id, .. } | Self::Removed { id } => format!("secret {id}"),
+            Self::Set { id, .. } | Self::Generated { id } | Self::Removed { id } => format!("secret {id}"),
             Self::KeyCreated | Self::KeyReplaced => "secrets encryption key".into(),
             Self::Granted { server } => format!("server {server}"),
         }
@@ -56,6 +61,7 @@ impl SecretEvent {
                     of("pending until the next apply for", later)
                 )
             }
+            Self::Generated { .. } => "generated".into(),
             Self::Removed { .. } => "removed".into(),
             Self::KeyCreated => "created".into(),
             Self::KeyReplaced => "rotated: a server that held it was removed".into(),

@@ -32,6 +32,8 @@ pub enum VolumeEvent {
     TakenOver { owner: VolumeOwner, former: VolumeOwner, node: Name },
     /// Volumes are being copied to another node.
     MoveBegun { owner: VolumeOwner, from: Name, to: Name },
+    /// The replicas of moving volumes are being stopped for the last changes.
+    CutoverBegun { owner: VolumeOwner, to: Name },
     /// Volumes have moved to another node.
     Moved { owner: VolumeOwner, from: Name, to: Name },
     /// Volumes stay where they are, because their move was aborted.
@@ -52,6 +54,7 @@ impl VolumeEvent {
             | Self::Removed { owner, .. }
             | Self::TakenOver { owner, .. }
             | Self::MoveBegun { owner, .. }
+            | Self::CutoverBegun { owner, .. }
             | Self::Moved { owner, .. }
             | Self::MoveAborted { owner, .. } => owner.to_string(),
             Self::Detachable { service, .. } => service.to_string(),
@@ -79,8 +82,9 @@ impl VolumeEvent {
             Self::Removed { key, node, .. } => format!("volume {key:?} removed from {node}"),
             Self::TakenOver { former, node, .. } => format!("adopted the volumes of {former} on {node}"),
             Self::MoveBegun { from, to, .. } => {
-                format!("moving volumes from {from} to {to}; the replica is stopped during the copy")
+                format!("moving volumes from {from} to {to}")
             }
+            Self::CutoverBegun { to, .. } => format!("stopping to copy the last changes to {to}"),
             Self::Moved { from, to, .. } => format!("volumes moved to {to}; the original remains on {from}"),
             Self::MoveAborted { from, to, reason, .. } => {
                 let reason = match reason {

@@ -36,6 +36,7 @@ impl State {
     fn plan(&self, node: &Name) -> Option<NodeConfig> {
         let mut plan = self.config_without_system(node)?;
         plan.nixos = self.planned_system(node);
+        self.withhold_until_promotion(&mut plan);
         self.fill_network(&mut plan);
         self.fill_volumes(&mut plan);
         self.fill_restarts(&mut plan);
@@ -56,6 +57,7 @@ impl State {
         let addresses = BTreeMap::from([(node.clone(), record.address.clone())]);
         let fleet = Fleet { spec, units: &units, addresses: &addresses };
         let replicas = self.placed.on_node(node.as_str()).map(|(replica, assignment)| (replica.clone(), assignment));
+        let replicas = replicas.filter(|(replica, _)| !self.is_stopped_for_restore(replica));
         if let Some(declared) = spec.fleet_node(node.as_str()) {
             return Some(node_config(&fleet, &declared, replicas));
         }

@@ -85,6 +85,7 @@ impl State {
         // Other nodes copy volumes from the URL of its agent.
         let moving = self.moving_nodes();
         self.refresh_node_configs(moving.iter().chain([&node]));
+        self.refresh_node_configs(&self.backup_clients());
         self.log(at, EventDetails::Node { node, event });
         Effect::Basis
     }

@@ -4,6 +4,7 @@
 //! differently must still hold the same state. `Display` gives the message, and [`Rejection::code`] the API error code.
 
 mod access;
+mod backup;
 mod git;
 mod job;
 mod node;
@@ -21,6 +22,7 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessRejection;
+pub use self::backup::BackupRejection;
 pub use self::git::GitRejection;
 pub use self::job::JobRejection;
 pub use self::node::NodeRejection;
@@ -74,6 +76,9 @@ pub enum Rejection {
     /// The volumes cannot be released, used or removed now.
     #[error(transparent)]
     Volume(#[from] VolumeRejection),
+    /// A command on backups was rejected.
+    #[error(transparent)]
+    Backup(#[from] BackupRejection),
     /// The secret cannot be changed now.
     #[error(transparent)]
     Secret(#[from] SecretRejection),
@@ -112,6 +117,7 @@ impl Rejection {
             | Self::Node(_)
             | Self::Job(_)
             | Self::Volume(_)
+            | Self::Backup(_)
             | Self::Secret(_)
             | Self::NeedsUpgrade { .. } => ErrorCode::Conflict,
         }

@@ -27,6 +27,12 @@ pub enum SecretRejection {
         /// The services and jobs that use it.
         users: TruncatedList<ServiceName>,
     },
+    /// A backup target uses the secret.
+    #[error(
+        "secret {0} is used by a backup target; apply a spec that no longer references it, or remove it with --force, after which \
+         backups and restores fail"
+    )]
+    UsedByBackups(SecretId),
     /// The secrets, their key or the CAs changed while they were being sealed again.
     #[error("conflict: the secrets, their encryption key or the CAs changed concurrently")]
     Changed,

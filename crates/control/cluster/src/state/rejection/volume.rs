@@ -12,6 +12,8 @@ pub enum VolumeRejection {
     Daemon { owner: VolumeOwner },
     #[error("{owner} has no local volumes; see `icefield volume list`")]
     NoVolumes { owner: VolumeOwner },
+    #[error("{owner} is being restored; wait for that, or run `icefield backup cancel {owner}`")]
+    Restoring { owner: VolumeOwner },
     #[error("{owner} has only shared volumes; name one instead, such as {shared}")]
     OnlyShared { owner: VolumeOwner, shared: VolumeOwner },
     #[error("only jobs use {owner}, and the volumes of jobs cannot move")]

@@ -1,12 +1,13 @@
 //! The cluster's encrypted secrets; see [`icefield_secrets`]. A log or snapshot alone is not enough to decrypt them.
 
+mod generated;
 mod id;
 mod resolve;
 mod step;
 
 use std::collections::BTreeMap;
 
-use icefield_secrets::{KeyId, PublicKey, Sealed, SealedClusterKey};
+use icefield_secrets::{KeyId, PublicKey, RecoveryEnvelope, Sealed, SealedClusterKey};
 use icefield_spec::{Name, SecretVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,8 @@ pub struct KeyRecord {
     pub id: KeyId,
     /// The sealed key of each server.
     pub granted: BTreeMap<String, Grant>,
+    /// The link between this key and the recovery key.
+    pub recovery: RecoveryEnvelope,
 }
 
 /// The cluster key for one server.
@@ -64,6 +67,17 @@ pub struct Version {
 }
 
 impl Secrets {
+    /// The maximum number of secrets.
+    const MAX: usize = 10_000;
+
+    /// Adds the next version, and returns its number.
+    fn add(&mut self, id: SecretId, version: Version) -> SecretVersion {
+        self.last = self.last.next();
+        let record = self.records.entry(id).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
+        record.versions.insert(self.last, version);
+        self.last
+    }
+
     /// Returns true if there never was a secret or a key.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -110,6 +110,12 @@ impl Secrets {
     }
 }
 
+/// Returns the ID of a secret that the backup target of `user` names, or that of the cluster.
+fn backup_secret_id(user: Option<&ServiceName>, name: &Name) -> SecretId {
+    let namespace = user.and_then(ServiceName::namespace).and_then(|namespace| Name::new(namespace).ok());
+    SecretId { namespace, name: name.clone() }
+}
+
 /// Merges the entries of each secret.
 fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
     let mut all: BTreeMap<SecretId, Vec<String>> = BTreeMap::new();
@@ -152,6 +158,7 @@ impl State {
         self.fill_in_replicas(&mut spec);
         let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
         missing.extend(self.missing_of_gateways(&spec));
+        missing.extend(self.missing_of_backups(&spec));
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
     }
 
@@ -165,6 +172,26 @@ impl State {
             missing.extend(self.secrets.newest_of(added, &format!("gateway {name}"), service.namespace.as_ref()).1);
         }
         by_secret(missing)
+    }
+
+    /// Returns the missing secrets of the backup targets that `spec` adds or changes.
+    fn missing_of_backups(&self, spec: &Spec) -> Vec<MissingSecret> {
+        let applied: BTreeSet<_> = self.spec.iter().flat_map(|spec| spec.backup_secrets()).collect();
+        let declared: BTreeSet<_> = spec.backup_secrets().collect();
+        let missing = declared.difference(&applied).filter_map(|(user, name)| {
+            let id = backup_secret_id(*user, name);
+            let user = user.map_or_else(|| "the cluster".to_owned(), ToString::to_string);
+            self.secrets
+                .newest(&id)
+                .is_none()
+                .then(|| MissingSecret { users: vec![format!("the backup target of {user}")], id })
+        });
+        by_secret(missing.collect())
+    }
+
+    /// True if a declared backup target names the secret.
+    pub(super) fn is_backup_secret(&self, id: &SecretId) -> bool {
+        self.spec.iter().flat_map(|spec| spec.backup_secrets()).any(|(user, name)| backup_secret_id(user, name) == *id)
     }
 
     fn fill_in_secrets(

@@ -8,7 +8,7 @@ use icefield_spec::{SecretVersion, Timestamp};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
+use super::{Grant, KeyRecord, SecretId, Secrets, Version};
 use crate::state::event::{EventDetails, SecretEvent};
 use crate::state::{Effect, NotFound, Rejection, SecretRejection, State};
 
@@ -23,6 +23,13 @@ pub enum SecretStep {
         /// The value. The step is rejected if it is not sealed with the current cluster key.
         sealed: Sealed,
         /// The user who sets it.
+        by: String,
+    },
+    /// Creates secrets with random values, except those that exist. The leader has checked the user's access.
+    Generate {
+        /// The values, sealed with the current cluster key.
+        values: BTreeMap<SecretId, Sealed>,
+        /// The user whose spec asks for them.
         by: String,
     },
     /// Removes a secret.
@@ -80,7 +87,7 @@ impl SecretStep {
     pub(in crate::state) fn changes(&self) -> Option<&SecretId> {
         match self {
             Self::Set { id, .. } | Self::Remove { id, .. } => Some(id),
-            Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => None,
+            Self::Generate { .. } | Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => None,
         }
     }
 }
@@ -95,6 +102,7 @@ impl State {
     ) -> Result<Effect, Rejection> {
         match step {
             SecretStep::Set { id, sealed, by } => self.set_secret(version, at, id, sealed, by),
+            SecretStep::Generate { values, by } => self.add_generated_secrets(at, values, &by),
             SecretStep::Remove { id, force } => self.remove_secret(at, &id, force),
             SecretStep::Public { server, public } => {
                 if self.secrets.servers.get(&server) == Some(&public) {
@@ -131,19 +139,13 @@ impl State {
         sealed: Sealed,
         by: String,
     ) -> Result<Effect, Rejection> {
-        /// The maximum number of secrets.
-        const MAX_SECRETS: usize = 10_000;
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if self.secrets.records.len() >= MAX_SECRETS && !self.secrets.records.contains_key(&id) {
-            return Err(SecretRejection::TooMany { limit: MAX_SECRETS as u64 }.into());
+        if self.secrets.records.len() >= Secrets::MAX && !self.secrets.records.contains_key(&id) {
+            return Err(SecretRejection::TooMany { limit: Secrets::MAX as u64 }.into());
         }
-        let secrets = Arc::make_mut(&mut self.secrets);
-        secrets.last = secrets.last.next();
-        let number = secrets.last;
-        let record = secrets.records.entry(id.clone()).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
-        record.versions.insert(number, Version { sealed, set: at, by });
+        let number = Arc::make_mut(&mut self.secrets).add(id.clone(), Version { sealed, set: at, by });
         let effect = self.effect_on_gateways(&id);
         let (now, later) = self.consumers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
@@ -167,6 +169,9 @@ impl State {
         let users = self.users_of(id);
         if !users.is_empty() && !force {
             return Err(SecretRejection::InUse { id: id.clone(), users: users.into() }.into());
+        }
+        if self.is_backup_secret(id) && !force {
+            return Err(SecretRejection::UsedByBackups(id.clone()).into());
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));

@@ -14,7 +14,11 @@ fn with_key(sample: &mut Sample) -> (ClusterKey, ServerKey) {
     let key = ClusterKey::generate().unwrap();
     let server = ServerKey::generate();
     let grant = Grant { public: server.public(), sealed: key.grant(&server.public()).unwrap() };
-    let record = KeyRecord { id: key.id().clone(), granted: BTreeMap::from([("s1".to_owned(), grant)]) };
+    let record = KeyRecord {
+        id: key.id().clone(),
+        granted: BTreeMap::from([("s1".to_owned(), grant)]),
+        recovery: Default::default(),
+    };
     sample.done(Command::Secret {
         at: time(1),
         step: SecretStep::Key {
@@ -45,7 +49,12 @@ fn remove(text: &str, force: bool) -> Command {
 /// Returns a spec whose service "web" uses the secret "db".
 fn web(version: &str) -> Spec {
     let mut spec = spec(&["n1", "n2"], &[("web", version, 2), ("api", "a", 1)]);
-    spec.services.get_mut("web").unwrap().unit.secret_env.insert("DB".into(), name("db"));
+    spec.services
+        .get_mut("web")
+        .unwrap()
+        .unit
+        .secret_env
+        .insert("DB".into(), icefield_spec::SecretVariable::Plain(name("db")));
     spec
 }
 
@@ -161,7 +170,7 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
         [("migrate", None), ("report", Some(Schedule { cron: "0 3 * * *".into(), timezone: "UTC".into() }))]
     {
         let mut unit = spec.services["api"].unit.clone();
-        unit.secret_env.insert("DB".into(), name("db"));
+        unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain(name("db")));
         spec.jobs.insert(name(job), Job { schedule, ..Job::new(unit) });
     }
     sample.done(apply(&spec));
@@ -182,7 +191,7 @@ fn secrets_of_others_keep_no_deployer_of_a_namespace_from_applying() {
     let (mut sample, key) = settled();
     let mut spec = web("a");
     let mut unit = spec.services["api"].unit.clone();
-    unit.secret_env.insert("DB".into(), name("db"));
+    unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain(name("db")));
     spec.jobs.insert(name("migrate"), Job::new(unit));
     spec.namespaces.insert(name("shop"), Default::default());
     spec.services.get_mut("api").unwrap().namespace = Some(name("shop"));
@@ -245,7 +254,11 @@ fn key_rotation_is_atomic() {
             versions.map(|(number, version)| (*number, key.rewrap(&id.to_string(), &version.sealed, &next).unwrap()))
         });
         let grant = Grant { public: server.public(), sealed: next.grant(&server.public()).unwrap() };
-        let record = KeyRecord { id: next.id().clone(), granted: BTreeMap::from([("s2".to_owned(), grant)]) };
+        let record = KeyRecord {
+            id: next.id().clone(),
+            granted: BTreeMap::from([("s2".to_owned(), grant)]),
+            recovery: Default::default(),
+        };
         let before = Some(key.id().clone());
         Command::Secret {
             at: time(7),
@@ -268,4 +281,51 @@ fn key_rotation_is_atomic() {
     let (id, version) = sample.state.secrets.version(SecretVersion::new(1)).unwrap();
     assert_eq!(next.open(&id.to_string(), &version.sealed).unwrap().reveal(), b"hunter2");
     assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Rejected(_)), "sealed with the key before");
+}
+
+#[test]
+fn a_backup_target_needs_the_secrets_of_its_own_namespace() {
+    let (mut sample, key) = settled();
+    let url = "https://s3.example.com/bucket".to_owned();
+    let target = icefield_spec::BackupTarget::S3 { url, access_key: name("s3"), secret_key: name("s3"), region: None };
+    let policy = icefield_spec::BackupPolicy { target: Some(target), ..Default::default() };
+    let mut spec = Spec { backup: Some(Box::new(policy.clone())), ..web("a") };
+    let reason = rejection_message(sample.command(apply(&spec)));
+    assert!(reason.contains("the backup target of the cluster references secret \"s3\""), "{reason}");
+    sample.done(set(&key, "s3", "x"));
+    sample.done(apply(&spec));
+    assert!(rejection_message(sample.command(remove("s3", false))).contains("used by a backup target"));
+
+    let mut db = spec.services["api"].clone();
+    db.namespace = Some(name("shop"));
+    db.unit.volumes.insert(name("data"), Default::default());
+    db.backups.insert(name("data"), policy);
+    spec.namespaces.insert(name("shop"), Default::default());
+    spec.services.insert(name("shop/db"), db);
+    let reason = rejection_message(sample.command(apply(&spec)));
+    assert!(reason.contains("`icefield secret set s3 --namespace shop`"), "{reason}");
+}
+
+#[test]
+fn a_generated_value_replaces_none_and_gets_the_planned_version() {
+    let (mut sample, key) = settled();
+    let before = sample.state.secrets.records[&id("db")].clone();
+    let planned = sample.state.assuming_secrets([id("new")].into()).secrets.newest(&id("new")).unwrap().0;
+    let values =
+        ["db", "new"].map(|text| (id(text), key.seal(text, &icefield_secrets::generate_value().unwrap()).unwrap()));
+    sample
+        .done(Command::Secret { at: time(9), step: SecretStep::Generate { values: values.into(), by: String::new() } });
+    assert_eq!(sample.state.secrets.records[&id("db")], before);
+    assert_eq!(sample.state.secrets.newest(&id("new")).unwrap().0, planned);
+}
+
+#[test]
+fn an_apply_generates_only_missing_secrets_of_its_own_stack_and_namespaces() {
+    let (sample, _) = settled();
+    let mut spec = web("a");
+    spec.services.get_mut("web").unwrap().generated_secrets =
+        ["db", "new", icefield_spec::GIT_HOST_KEY].map(name).into();
+    assert_eq!(sample.state.secrets_to_generate(&spec, &BTreeSet::new(), None), [id("new")].into());
+    assert!(sample.state.secrets_to_generate(&spec, &[name("shop")].into(), None).is_empty());
+    assert!(sample.state.secrets_to_generate(&spec, &BTreeSet::new(), Some(&"shop".parse().unwrap())).is_empty());
 }

@@ -50,7 +50,7 @@ impl Trust {
         }
     }
 
-    /// Drops the CA, because nobody has the key that its private key is sealed with. The first server creates
+    /// Drops the CA, because nobody can open its private key, or the machines are replaced. The first server creates
     /// another one when it starts, and machines must join again. Users keep their roles, but their tokens name the old
     /// CA.
     pub(crate) fn drop_ca(&mut self) {

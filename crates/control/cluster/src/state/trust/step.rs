@@ -279,7 +279,13 @@ impl Trust {
             secrets: vec![token],
             created: at,
             by: "the first server".into(),
-            ssh_keys: BTreeSet::new(),
+            // A restored cluster has this user already.
+            ssh_keys: self
+                .users
+                .remove(&admin)
+                .filter(|user| user.role == icefield_api::Role::Admin)
+                .map(|user| user.ssh_keys)
+                .unwrap_or_default(),
         };
         self.users.insert(admin, record);
         Ok(())

@@ -60,7 +60,11 @@ impl Cluster {
     /// Sets the cluster key, granted to s1.
     fn change_key(&mut self, before: Option<KeyId>, s1: &ServerKey) {
         let grant = Grant { public: s1.public(), sealed: self.key.grant(&s1.public()).unwrap() };
-        let record = KeyRecord { id: self.key.id().clone(), granted: [("s1".to_owned(), grant)].into() };
+        let record = KeyRecord {
+            id: self.key.id().clone(),
+            granted: [("s1".to_owned(), grant)].into(),
+            recovery: Default::default(),
+        };
         let (sealed, authorities) = Default::default();
         self.sample.done(Command::Secret {
             at: self.now,

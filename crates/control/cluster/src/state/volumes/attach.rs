@@ -51,8 +51,10 @@ impl State {
         events: &mut EventBatch,
     ) {
         let Some(spec) = self.spec.clone() else { return };
+        self.forget_finished_restores();
         for takeover in self.volumes.takeovers(&spec) {
             self.volumes.transfer(&takeover);
+            self.transfer_backups(&takeover.from, &takeover.to.service, events.at());
             let Takeover { from: former, to: owner, named } = takeover;
             events.add(EventDetails::Volume(VolumeEvent::TakenOver { owner, former, node: named.node }));
         }
@@ -101,6 +103,8 @@ impl State {
             self.name_volumes(service);
         }
         self.abort_outdated_moves(events);
+        self.update_backup_policies(services, events.at());
+        self.abort_outdated_restores(events.at());
     }
 
     /// Returns the keys of the volumes that `owner` needs.

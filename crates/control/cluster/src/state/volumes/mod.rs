@@ -11,6 +11,7 @@
 //! `groups` extend all this to volumes with several users.
 
 mod attach;
+pub(super) mod backups;
 mod check;
 mod groups;
 mod moves;
@@ -123,6 +124,11 @@ impl VolumeRecord {
         matches!(self.orphan_reason(), Some(OrphanReason::Unrecorded))
     }
 
+    /// Returns true if the copy is on `node`, which has not reported it missing.
+    pub(crate) fn exists_on(&self, node: &Name) -> bool {
+        self.node == *node && self.fault != Some(VolumeFault::Missing)
+    }
+
     /// Returns true if it is known to be empty, because no replica has been allowed to start on it.
     fn is_new(&self) -> bool {
         self.preparation == Some(Preparation::Create)
@@ -189,7 +195,7 @@ impl VolumeTable {
     }
 
     /// Returns true if `record` is blocked until an operator resolves its conflict with another copy.
-    fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
+    pub(crate) fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
         (record.usage == Usage::Attached { contested: true } || record.is_new())
             && self.conflicting_copy(owner, record).is_some()
     }
@@ -253,6 +259,7 @@ impl State {
     pub(super) fn fill_volumes(&self, config: &mut NodeConfig) {
         config.recovering = self.recovery.is_some();
         self.fill_volume_moves(config);
+        self.fill_backups(config);
         for (id, replica) in &mut config.replicas {
             let Some(planned) = config.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;

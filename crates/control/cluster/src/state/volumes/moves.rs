@@ -1,7 +1,10 @@
 //! Moves of volumes to another node.
 //!
-//! The first node stops the replica and marks its copies as sent. The other one copies them with the next epoch. The replica stays
-//! pinned to the first node until all copies are complete. If the move is aborted, the originals get the epoch after that. So the
+//! The target first copies the volumes while the replica runs. These pre-copies have no epoch, and nothing can start on them. When all have
+//! caught up, the *cutover* begins.
+//!
+//! The source stops the replica and marks its copies as sent. The target completes its own with the next epoch. The replica stays
+//! pinned to the source until all copies are complete. If the move is aborted, the originals get the epoch after that. So the
 //! disks alone tell which copy is the newest, even if the servers forget the move.
 //!
 //! Services that share volumes move together, with all their volumes.
@@ -38,6 +41,8 @@ pub struct VolumeMove {
     pub epochs: BTreeMap<VolumeId, Epoch>,
     /// The time when the move began.
     pub since: Timestamp,
+    /// The time when the cutover began; `None` while the replicas run.
+    pub cutover: Option<Timestamp>,
 }
 
 /// The reason why a move was aborted.
@@ -87,6 +92,7 @@ impl State {
                 to: to.clone(),
                 epochs,
                 since: at,
+                cutover: None,
             },
         );
         self.log(at, EventDetails::Volume(VolumeEvent::MoveBegun { owner: owner.clone(), from, to }));
@@ -145,6 +151,7 @@ impl State {
             }
         }
         for owner in self.moving_with(owner) {
+            self.check_not_restoring(&owner)?;
             self.check_copies(&owner, from, to)?;
         }
         Ok((replica, from.clone()))
@@ -196,6 +203,17 @@ impl State {
         next
     }
 
+    /// Stops the replicas of a move, so that the last changes can be copied.
+    pub(super) fn begin_cutover(&mut self, at: Timestamp, replica: &ReplicaId, number: StateVersion) -> Effect {
+        let running =
+            self.moves.get_mut(replica).filter(|running| running.number == number && running.cutover.is_none());
+        let Some(running) = running else { return Effect::Nothing };
+        running.cutover = Some(at);
+        let event = VolumeEvent::CutoverBegun { owner: running.owner.clone(), to: running.to.clone() };
+        self.log(at, EventDetails::Volume(event));
+        Effect::Basis
+    }
+
     /// Pins the replicas to the node that has the new copies of their volumes. The originals are orphaned.
     pub(super) fn complete_move(
         &mut self,
@@ -223,6 +241,7 @@ impl State {
         };
         for owner in &owners {
             self.volumes.edit(owner, switch_copies);
+            self.reschedule_colocated_backups(owner, &to, at);
         }
         for user in &users {
             self.record_former_holder(user, &from);
@@ -291,7 +310,7 @@ impl State {
 
     /// Adds the volumes that a node sends or fetches to its config.
     pub(super) fn fill_volume_moves(&self, config: &mut NodeConfig) {
-        for VolumeMove { owners, from, to, epochs, .. } in self.moves.values() {
+        for VolumeMove { owners, from, to, epochs, cutover, .. } in self.moves.values() {
             let records =
                 owners.iter().flat_map(|owner| self.volumes.attached(owner).map(move |record| (owner, record)));
             for (owner, record) in records {
@@ -299,7 +318,14 @@ impl State {
                 let owner = owner.clone();
                 let key = record.key.clone();
                 if *from == config.node {
-                    let send = VolumeSend { owner, key, original: record.planned(), to: to.clone(), epoch };
+                    let send = VolumeSend {
+                        owner,
+                        key,
+                        original: record.planned(),
+                        to: to.clone(),
+                        epoch,
+                        cutover: cutover.is_some(),
+                    };
                     config.sends.insert(record.id, send);
                 } else if *to == config.node {
                     let url = self.agent_url(from).map(|url| url.to_string()).unwrap_or_default();

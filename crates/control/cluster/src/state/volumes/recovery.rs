@@ -3,12 +3,12 @@
 //! Agents then leave their replicas with volumes untouched, whatever their configs say. The leader compares their reports with the state,
 //! and completes the recovery when nothing differs (`reconcile::recovery`).
 
-use icefield_api::StateVersion;
+use icefield_api::{StateVersion, VolumeFault};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::VolumeProblem;
+use super::{VolumeProblem, VolumeTable};
 use crate::state::event::{EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
@@ -19,6 +19,20 @@ pub struct Recovery {
     pub since: Timestamp,
 }
 
+impl VolumeTable {
+    /// Marks every copy as missing, until its node reports it.
+    pub(in crate::state) fn mark_all_missing(&mut self) {
+        for (owner, mut records) in std::mem::take(&mut self.0) {
+            for record in &mut records {
+                record.fault = Some(VolumeFault::Missing);
+                // A volume that was yet to be created at the backup may have got data since, and must not start empty.
+                record.preparation = None;
+            }
+            self.0.insert(owner, records);
+        }
+    }
+}
+
 impl State {
     pub(in crate::state) fn begin_recovery(&mut self, at: Timestamp) {
         if self.spec.is_none() {
@@ -26,7 +40,10 @@ impl State {
         }
         // Only the nodes' disks record the outcome of these moves.
         self.moves.clear();
-        self.recovery = Some(Recovery { since: at });
+        self.backups.forget_work();
+        // New machines know no more than the state.
+        let has_only_new_machines = self.standby.is_some() && self.nodes.values().all(|node| node.removed);
+        self.recovery = (!has_only_new_machines).then_some(Recovery { since: at });
         self.refresh_all();
     }
 
@@ -55,7 +72,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn refresh_all(&mut self) {
+    pub(in crate::state) fn refresh_all(&mut self) {
         let nodes: Vec<Name> = self.nodes.keys().cloned().collect();
         self.refresh_node_configs(&nodes);
     }

@@ -27,11 +27,11 @@ impl VolumeTable {
     }
 
     /// Returns the shared volumes of a group, and then its replicas and jobs that have volumes of their own.
-    pub(super) fn owners_in_group<'a>(&'a self, group: &'a VolumeGroup) -> impl Iterator<Item = &'a VolumeOwner> {
+    pub(crate) fn owners_in_group<'a>(&'a self, group: &'a VolumeGroup) -> impl Iterator<Item = &'a VolumeOwner> {
         group.shared.iter().chain(group.users.iter().flat_map(|user| self.owners_in(user)))
     }
 
-    fn shared_owners(&self) -> impl Iterator<Item = &VolumeOwner> {
+    pub(super) fn shared_owners(&self) -> impl Iterator<Item = &VolumeOwner> {
         // They sort last.
         self.0.keys().rev().take_while(|owner| owner.shared)
     }

@@ -35,6 +35,13 @@ pub enum VolumeStep {
         /// The destination node.
         node: Name,
     },
+    /// Stops the replicas of a move once the destination has caught up with each volume.
+    BeginCutover {
+        /// The replica whose volumes are being moved.
+        replica: ReplicaId,
+        /// The [`super::VolumeMove::number`].
+        number: StateVersion,
+    },
     /// Completes a move once the destination has a copy of each volume.
     CompleteMove {
         /// The replica whose volumes are being moved.
@@ -88,6 +95,7 @@ impl State {
             VolumeStep::Detach(detach) => self.allow_detach(at, detach),
             VolumeStep::Remove(removal) => self.remove_volumes(&removal),
             VolumeStep::Move { owner, node } => self.begin_move(version, at, &owner, node),
+            VolumeStep::BeginCutover { replica, number } => Ok(self.begin_cutover(at, &replica, number)),
             VolumeStep::CompleteMove { replica, number } => Ok(self.complete_move(version, at, &replica, number)),
             VolumeStep::AbortMove { replica, number, reason } => Ok(self.abort_move(at, &replica, number, reason)),
             VolumeStep::Sync { seen, updates } => self.check_basis(seen).map(|()| self.sync_volumes(at, updates)),
@@ -111,6 +119,7 @@ impl State {
             return Err(VolumeRejection::InService { owner: owner.clone(), node: node.clone() }.into());
         }
         self.check_not_moving(owner)?;
+        self.check_not_restoring(owner)?;
         self.volumes.edit(owner, |records| {
             for record in records.iter_mut().filter(|record| is_claim(record)) {
                 record.orphan(at, OrphanReason::Released);
@@ -150,6 +159,7 @@ impl State {
         let VolumeChoice { owner, node, .. } = choice;
         let chosen = self.choose(choice)?;
         self.check_not_moving(owner)?;
+        self.check_not_restoring(owner)?;
         let is_chosen = |record: &VolumeRecord| record.node == *node && chosen.contains_key(&record.id);
         let is_replaced =
             |record: &VolumeRecord| !is_chosen(record) && self.volumes.conflicting_copy(owner, record).is_none();

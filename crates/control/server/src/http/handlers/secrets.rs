@@ -5,8 +5,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    BackupKeyRequest, BackupKeyResponse, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
-    Role, SCHEMA, SecretList, SecretRequest, SecretResponse, SecretValue, ServerKeyRequest,
+    Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest, Role, SCHEMA, SecretList,
+    SecretRequest, SecretResponse, SecretValue, ServerKeyRequest,
 };
 use icefield_cluster::access::{Caller, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Rejection, SecretId, SecretStep, Version};
@@ -75,7 +75,7 @@ pub(crate) async fn set(
     if first.is_none() {
         // The response says if the value is the current one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
-        check_quota(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+        check_quota(&state, &id, 1, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
     if first.is_none() && value.text().is_none() {
         check_users(&state, &id)?;
@@ -110,8 +110,30 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
+/// Gives random values to the secrets `ids`, which `author` may change, unless they exist by then.
+pub(super) async fn generate(
+    app: &App,
+    state: &Agreed,
+    ids: BTreeSet<SecretId>,
+    author: &Author,
+) -> Result<(), ApiError> {
+    let one_per_namespace: BTreeMap<_, _> = ids.iter().map(|id| (&id.namespace, id)).collect();
+    for id in one_per_namespace.into_values() {
+        check_quota(state, id, ids.len(), !author.namespaces.is_empty())?;
+    }
+    let key = key_to_seal_with(app).await?;
+    let mut values = BTreeMap::new();
+    for id in ids {
+        let sealed = icefield_secrets::generate_value().and_then(|value| key.seal(&id.to_string(), &value));
+        values.insert(id, sealed.map_err(failure)?);
+    }
+    let step = SecretStep::Generate { values, by: author.actor.clone() };
+    outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
+}
+
 /// Enforces the per-namespace secret quota if `is_restricted`, so that a namespaced deployer cannot exhaust the cluster's secret storage.
-fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
+/// `added` is the number of new secrets, including `id`.
+fn check_quota(state: &Agreed, id: &SecretId, added: usize, is_restricted: bool) -> Result<(), ApiError> {
     /// The maximum number of secrets per namespace for a restricted deployer.
     const MAX_SECRETS: usize = 1_000;
     let records = &state.secrets.records;
@@ -120,11 +142,8 @@ fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(),
         let team = id.namespace.as_ref().and_then(|namespace| state.team_of(namespace));
         let namespaces: BTreeSet<&Name> = records.keys().filter_map(|other| other.namespace.as_ref()).collect();
         let own: BTreeSet<&Name> = namespaces.into_iter().filter(|other| state.team_of(other) == team).collect();
-        records
-            .keys()
-            .filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other)))
-            .nth(MAX_SECRETS - 1)
-            .is_some()
+        records.keys().filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other))).count() + added
+            > MAX_SECRETS
     };
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
@@ -317,23 +336,6 @@ pub(crate) async fn server_key(
     Ok(Json(Done { schema: SCHEMA }))
 }
 
-/// Returns the key that opens the secrets in a backup, sealed for the requester. The request is first written into the
-/// audit log.
-pub(crate) async fn backup_key(
-    State(app): State<Arc<App>>,
-    sender: Sender,
-    body: JsonBody<BackupKeyRequest>,
-) -> Result<Json<BackupKeyResponse>, ApiError> {
-    let BackupKeyRequest { public } = body.parse().await?;
-    let public: PublicKey =
-        public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
-    app.audit(sender.author.facts(None, "done".into())).await?;
-    let state = app.state().await?;
-    let key = app.vault.cluster_key(&state).map_err(failure)?;
-    let sealed = key.map(|key| key.grant(&public)).transpose().map_err(failure)?;
-    Ok(Json(BackupKeyResponse { schema: SCHEMA, sealed: sealed.map(|sealed| sealed.as_str().to_owned()) }))
-}
-
 /// Returns the cluster key. The first one is created when it is first needed.
 pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
     let state = app.state().await?;
@@ -346,13 +348,14 @@ pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> 
 }
 
 /// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it uses. Rejects the
-/// spec if a secret does not exist. Its author may change `namespaces`; all if empty.
+/// spec if a secret neither exists nor will be generated. Its author may change `namespaces`; all if empty.
 pub(crate) fn resolved(
     state: &Agreed,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
     part: Option<&StackName>,
 ) -> Result<ResolvedSpec, ApiError> {
+    let state = state.assuming_secrets(state.secrets_to_generate(&spec, namespaces, part));
     let missing = match state.complete(spec, namespaces, part) {
         Ok(complete) => return Ok(complete),
         Err(missing) => missing,

@@ -14,7 +14,7 @@ use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Timestamp};
 
 use super::packages::{check_ownership, check_stored, missing_upload_errors};
-use super::secrets::{check_telemetry, resolved};
+use super::secrets::{check_telemetry, generate, resolved};
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
 use crate::http::app::{App, outcome_to_result, outdated};
 use crate::http::auth::sender::Sender;
@@ -138,6 +138,12 @@ pub(crate) async fn apply(
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
                     return Err(unplaced(&plan).into());
                 }
+                // This comes after the checks, so that a rejected spec leaves no secrets behind.
+                let missing = state.secrets_to_generate(&spec, &namespaces, request.stack_name());
+                if !missing.is_empty() && is_current && turn < MAX_ATTEMPTS {
+                    generate(&app, &state, missing, &sender.author).await?;
+                    continue;
+                }
                 // The state checks this once more, because something may change in between.
                 let basis = |expect: &PlanBasis| expect.plan.map(|_| state.basis);
                 let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
@@ -208,9 +214,12 @@ fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), 
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
 }
 
-/// Rejects a spec under which a replica would start without its data.
+/// Rejects a spec under which a replica would start without its data, or whose backups have nowhere to go.
 fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
     let is_rollback = request.stack.as_ref().is_some_and(|stack| stack.withdraws);
+    if !is_rollback {
+        invalid(&spec.backups_without_target(state.spec.as_deref()))?;
+    }
     state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
 }
 

@@ -58,8 +58,12 @@ pub(super) async fn notify(app: &Arc<App>) {
         let receivers = receivers(app).await;
         if !receivers.is_empty()
             && let Ok(state) = app.state().await
-            && let Ok(status) = app.status(state).await
+            && let Ok(mut status) = app.status(state).await
         {
+            // Receivers would take the other conditions of a standby for those of the original.
+            if status.conditions.iter().any(|condition| condition.kind == ConditionKind::Standby) {
+                status.conditions.retain(|condition| condition.kind == ConditionKind::Standby);
+            }
             let is_measured =
                 app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
             debounce.update(status.conditions, is_measured, Instant::now());
@@ -88,7 +92,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
         if has_leader {
             led = Instant::now();
         }
-        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT;
+        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT && app.group.state().await.standby.is_none();
         if is_lost == firing.borrow().is_empty() {
             let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", app.group.name())));
             firing.send_replace(condition.into_iter().collect());
@@ -105,7 +109,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
 pub(super) async fn ping(app: &Arc<App>) {
     let mut is_failing = false;
     loop {
-        let switch = app.group.state().await.spec.as_ref().and_then(|spec| spec.telemetry().dead_mans_switch);
+        let switch = app.group.state().await.spec_unless_standby().and_then(|spec| spec.telemetry().dead_mans_switch);
         let Some(switch) = switch else {
             sleep(INTERVAL).await;
             continue;

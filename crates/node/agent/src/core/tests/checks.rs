@@ -84,3 +84,20 @@ fn a_replica_that_hangs_after_a_long_time_is_restarted_at_once_each_time() {
         assert_eq!(world.report(), expected);
     }
 }
+
+#[test]
+fn a_standby_is_healthy_and_its_role_follows_the_active_check() {
+    let check = Health { threshold: 1, ..health() };
+    let role = |result| Event::Checked { kind: CheckKind::Active, result, health: check.clone() };
+    let mut world = up(&Unit { active: Some(check.clone()), ..unit(1, Some(health())) });
+    assert_eq!(world.reconcile(), ["probe active web/0"]);
+    assert!(world.reconcile().is_empty(), "readiness waits for the role");
+    world.on_event("web/0", role(CheckResult::Failed("503".into())));
+    assert_eq!(world.reconcile(), ["probe web/0"]);
+    world.on_event("web/0", good());
+    for (result, active) in [(CheckResult::Passed, true), (CheckResult::Failed("503".into()), false)] {
+        world.on_event("web/0", role(result));
+        assert_eq!(world.report(), "healthy 0");
+        assert_eq!(world.state.report(world.now)[0].1.active, Some(active));
+    }
+}

@@ -54,6 +54,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
         teams: BTreeMap::new(),
         sends: BTreeMap::new(),
         fetches: BTreeMap::new(),
+        backups: icefield_plan::PlannedBackups::default(),
         recovering: false,
         log_sinks: BTreeMap::new(),
         gateways: BTreeMap::new(),
@@ -144,6 +145,7 @@ fn words(action: &Action) -> String {
         Action::Kill { id } => format!("kill {id}"),
         Action::Probe { id, kind: CheckKind::Readiness, .. } => format!("probe {id}"),
         Action::Probe { id, kind: CheckKind::Liveness, .. } => format!("probe liveness {id}"),
+        Action::Probe { id, kind: CheckKind::Active, .. } => format!("probe active {id}"),
         Action::Remove { id } => format!("remove {id}"),
     }
 }

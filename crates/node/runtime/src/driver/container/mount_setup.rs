@@ -20,7 +20,7 @@ use super::spec::ContainerSpec;
 use crate::accounts::ContainerIds;
 use crate::context::Context as _;
 use crate::data::access::{Access, open_to_services};
-use crate::data::{DataDir, ReplicaDir, record};
+use crate::data::{DataDir, ReplicaDir, VolumeDir, record};
 use crate::driver::sandbox::{self, Podman, RESERVED_BYTES, delete, run_tool, text};
 use crate::driver::{DriverHost, Launch};
 use crate::launch::{LaunchSpec, fail};
@@ -214,7 +214,8 @@ impl MountSetup {
                 let source = open_subpath(&root, &volume.subpath)?;
                 if source.metadata().is_dir() {
                     recover(&source)?;
-                    let marker = records.join(format!("seeded-{}", Revision::of(&volume.subpath).short()));
+                    let marker =
+                        records.join(format!("{}{}", VolumeDir::SEEDED_PREFIX, Revision::of(&volume.subpath).short()));
                     if is_empty(&source)? {
                         self.initialize(
                             volume,

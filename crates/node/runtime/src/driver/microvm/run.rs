@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_spec::{Bytes, Vmm};
+use icefield_spec::{Bytes, Vmm, VolumeSource};
 use rustix::process::{Pid, Signal, WaitStatus};
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -19,7 +19,7 @@ use super::{client, firecracker, snapshot};
 use crate::context::Context as _;
 use crate::driver::sandbox::{Monitor, MonitorEvent, delete, random, run_tool_with_disk_guard};
 use crate::guest::{GuestAction, GuestMessage};
-use crate::launch::{LaunchSpec, Outcome, SecretValues};
+use crate::launch::{LaunchSpec, Mount, Outcome, SecretValues};
 use crate::network::helper::NetworkHelpers;
 use crate::time::unix_time;
 
@@ -43,7 +43,10 @@ pub(super) async fn run(
     [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
     for disk in &machine.hardware.disks {
         if let Disk::Volume(directory, size) = disk {
-            create_volume(&machine.hardware.path, directory, *size)
+            let is_on_rbd =
+                |mount: &Mount| mount.target == *directory && matches!(mount.source, VolumeSource::Rbd { .. });
+            let size = if spec.mounts.iter().any(is_on_rbd) { max_disk_size(directory)? } else { *size };
+            prepare_volume(&machine.hardware.path, directory, size)
                 .context(format_args!("use {}", directory.display()))?;
         }
     }
@@ -102,11 +105,23 @@ async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &I
     Ok(vmm)
 }
 
-/// Creates the disk of a volume, unless it has one.
-fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
+/// Returns the size of a disk that fills the file system at `directory`, less the margin that this needs for itself.
+///
+/// A guest gets a file on an RBD image, and not the device: otherwise it could craft a file system that the node's kernel mounts later.
+fn max_disk_size(directory: &Path) -> io::Result<Bytes> {
+    let stats = rustix::fs::statvfs(directory)?;
+    let reserved = stats.f_bfree.saturating_sub(stats.f_bavail);
+    let mebibytes = stats.f_blocks.saturating_sub(reserved).saturating_mul(stats.f_frsize) >> 20;
+    Ok(Bytes::new((mebibytes * 97 / 100) << 20))
+}
+
+/// Creates the disk of a volume, or enlarges it to `size`. Growing its file system is up to the guest.
+fn prepare_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     let disk = volume_disk(directory);
-    if disk.exists() {
-        return Ok(());
+    // An I/O error must not pass for a missing disk.
+    if disk.try_exists()? {
+        let file = File::options().write(true).open(&disk)?;
+        return if file.metadata()?.len() < size.get() { file.set_len(size.get()) } else { Ok(()) };
     }
     let draft = disk.with_extension("new");
     delete(&draft)?;

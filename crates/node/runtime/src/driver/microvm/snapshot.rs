@@ -32,7 +32,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
         let directory = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
         let nics = nics(None);
-        let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &nics);
+        let mut command = qemu::command(&Hardware::of(host, unit, files, None), &identity.path(), &nics);
         for Nic { tap, .. } in nics {
             // The guest has no address yet, so its interface leads to an empty hub.
             command.args(["-netdev", &format!("hubport,id={tap},hubid=0")]);

@@ -66,7 +66,7 @@ pub(super) enum Disk {
     Copy(PathBuf),
     /// The config drive with the replica's identity.
     Identity,
-    /// A volume's disk image, with its initial size.
+    /// A volume's disk image, with its size. On an RBD image, it fills the image instead.
     Volume(PathBuf, Bytes),
 }
 
@@ -80,13 +80,16 @@ pub(super) struct GuestChannel {
 }
 
 impl Hardware {
-    /// Returns a unit's virtual hardware, excluding volumes.
-    pub(super) fn of(host: &DriverHost, unit: &Unit, files: &BootFiles) -> Self {
+    /// Returns a unit's virtual hardware, excluding volumes other than a `persistent_root`.
+    pub(super) fn of(host: &DriverHost, unit: &Unit, files: &BootFiles, persistent_root: Option<Disk>) -> Self {
         let vm = unit.run.vm().copied().unwrap_or_default();
-        // The root of a NixOS guest is in memory, and its disk is the store.
+        // For a NixOS guest, this disk is the store. `guest.nix` expects a persistent root right after it.
         let root = files.root.clone().map(if files.closure.is_some() { Disk::ReadOnly } else { Disk::Copy });
-        let mut disks: Vec<Disk> =
-            root.into_iter().chain([Disk::Identity, Disk::ReadOnly(files.tools.clone())]).collect();
+        let mut disks: Vec<Disk> = root
+            .into_iter()
+            .chain(persistent_root)
+            .chain([Disk::Identity, Disk::ReadOnly(files.tools.clone())])
+            .collect();
         let identity = device(disks.len() - 2);
         let tools = device(disks.len() - 1);
         disks.extend(files.packages.iter().map(|(disk, _)| Disk::ReadOnly(disk.clone())));
@@ -126,7 +129,14 @@ fn device(index: usize) -> String {
 pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let unit = launch.unit;
     let files = BootFiles::of(host, unit, launch.system)?;
-    let mut hardware = Hardware::of(host, unit, &files);
+    let mut volumes = BTreeMap::new();
+    for (name, volume) in &unit.volumes {
+        volumes
+            .insert(name.as_str(), Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
+    }
+    let is_persistent = matches!(&unit.run, Run::Microvm(machine) if machine.persistent);
+    let persistent_root = if is_persistent { volumes.remove(Microvm::STATE_VOLUME) } else { None };
+    let mut hardware = Hardware::of(host, unit, &files, persistent_root);
     let first_package = hardware.disks.len() - files.packages.len();
     let package = |(at, (_, target)): (usize, &(PathBuf, String))| GuestDisk {
         device: device(first_package + at),
@@ -134,10 +144,10 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         is_volume: false,
     };
     let mut disks: Vec<GuestDisk> = files.packages.iter().enumerate().map(package).collect();
-    for (name, volume) in &unit.volumes {
+    for (name, disk) in volumes {
         let target = format!("{VOLUMES_DIR}/{name}");
         disks.push(GuestDisk { device: device(hardware.disks.len()), target, is_volume: true });
-        hardware.disks.push(Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
+        hardware.disks.push(disk);
     }
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),

@@ -1,0 +1,188 @@
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use icefield_api::operations::{PreviewRestore, RestoreBackup};
+use icefield_api::{
+    BackupKind, CaptureMethod, ReplicaState, RestorePhase, RestorePreview, RestoreRequest, RestoreStatus,
+    RestoredVolume, Status, VolumeOwner,
+};
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::environment::now;
+use icefield_spec::{Millis, Name};
+
+use super::progress::{POLL_INTERVAL, ProgressText, poll};
+use super::{restore_all, task, with_hint};
+use crate::commands::volume::{full_owner, require_confirmation};
+use crate::{connect, output, render};
+
+/// The time to wait for a fresh list of snapshots before the preview uses the last known one.
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The arguments of `icefield backup restore`.
+#[derive(Debug, Args)]
+pub(super) struct RestoreVolumesArgs {
+    /// The service, the replica (db/0), the job, or the shared volume (shared:media) that gets the data
+    #[arg(required_unless_present = "all")]
+    owner: Option<VolumeOwner>,
+    /// Restore every volume that is missing on its node, or whose node was removed
+    #[arg(long, conflicts_with_all = ["owner", "snapshot", "node", "from", "no_wait"])]
+    all: bool,
+    /// The snapshot, from `icefield backup list OWNER` [default: the newest]
+    #[arg(long, value_name = "ID")]
+    snapshot: Option<String>,
+    /// The node to restore on [default: the current one, or another if that is unavailable]
+    #[arg(long)]
+    node: Option<Name>,
+    /// Read the backups of another service, replica, job or shared volume
+    #[arg(long, value_name = "OWNER")]
+    from: Option<VolumeOwner>,
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
+    /// Return once the restore has started, without waiting for completion
+    #[arg(long)]
+    no_wait: bool,
+    /// The maximum time to wait for healthy replicas after the download
+    #[arg(long, value_name = "TIME", default_value = "10m")]
+    timeout: Millis,
+}
+
+pub(super) async fn run(client: &Client, arguments: &RestoreVolumesArgs) -> Result<(), CommandError> {
+    let Some(owner) = &arguments.owner else { return restore_all::run(client, arguments.yes, arguments.timeout).await };
+    let owner = &full_owner(client, owner).await?;
+    let from = match &arguments.from {
+        Some(from) => Some(full_owner(client, from).await?),
+        None => None,
+    };
+    let mut request = RestoreRequest {
+        owner: owner.clone(),
+        from,
+        snapshot: arguments.snapshot.clone(),
+        node: arguments.node.clone(),
+    };
+    let preview = preview(client, &mut request).await?;
+    output::print(&render::restore_preview(&preview, now()))?;
+    output::line(&format!("{owner} will not see later writes; the replaced volumes are kept as orphans"))?;
+    if !arguments.yes {
+        require_confirmation("Restore?")?;
+    }
+    let restore = start(client, &request).await?;
+    if arguments.no_wait {
+        return output::line("the restore has started; check progress with `icefield backup list`");
+    }
+    output::print_to_stderr(&format!("Ctrl-C does not stop the restore; `icefield backup cancel {owner}` does\n"));
+    let volumes = wait_for_volumes(client, restore).await?;
+    wait_for_replicas(client, &volumes, arguments.timeout).await
+}
+
+/// Reads the repositories, and returns the effect of `request`. Pins the request to the snapshots of the preview.
+pub(super) async fn preview(client: &Client, request: &mut RestoreRequest) -> Result<RestorePreview, CommandError> {
+    let source = request.from.as_ref().unwrap_or(&request.owner);
+    let listed = tokio::time::timeout(LIST_TIMEOUT, task::complete(client, source, BackupKind::List)).await;
+    let listed = listed.unwrap_or_else(|_| Err(CommandError::new("the snapshot listing timed out")));
+    let preview = client.call(PreviewRestore, [], request).await.map_err(|error| {
+        let error = CommandError::from(error);
+        // "No snapshots" would mislead if the target could not be read.
+        let reasons = listed.as_ref().err().filter(|listing| listing.text() != error.text());
+        reasons.into_iter().flat_map(CommandError::lines).fold(error, CommandError::cause)
+    })?;
+    if let Err(error) = listed {
+        let reason = error.lines().collect::<Vec<_>>().join(": ");
+        output::print_to_stderr(&format!(
+            "warning: {reason}\nwarning: the target may have other snapshots than these\n"
+        ));
+    } else if request.snapshot.is_none() {
+        // Otherwise a backup that finishes during the prompt would bring back the very data that the user wants to be rid of.
+        let snapshots = preview.volumes.iter().filter_map(|volume| volume.snapshot.as_ref());
+        request.snapshot = snapshots.max_by_key(|snapshot| snapshot.time).map(|snapshot| snapshot.id.to_string());
+    }
+    Ok(preview)
+}
+
+/// Starts a restore.
+pub(super) async fn start(client: &Client, request: &RestoreRequest) -> Result<RestoreStatus, CommandError> {
+    let restores = client.call(RestoreBackup, [], request).await?.restores;
+    restores.into_iter().find(|restore| restore.owner == request.owner).ok_or_else(|| superseded(&request.owner))
+}
+
+/// Shows the progress of a restore until its owner has the new volumes, and returns them.
+///
+/// # Errors
+/// The restore fails, is cancelled, or is replaced by another one.
+pub(super) async fn wait_for_volumes(
+    client: &Client,
+    mut restore: RestoreStatus,
+) -> Result<Vec<RestoredVolume>, CommandError> {
+    let mut progress = ProgressText::new();
+    while !restore.phase.is_finished() {
+        progress.show(&render::restore_progress(&restore))?;
+        let restores = poll(client, &restore.owner).await?.restores;
+        let same = restores.into_iter().find(|next| next.owner == restore.owner && next.since == restore.since);
+        restore = same.ok_or_else(|| superseded(&restore.owner))?;
+    }
+    if let RestorePhase::Failed(failure) = &restore.phase {
+        let error = CommandError::new(format!("the restore of {} failed; its volumes are unchanged", restore.owner));
+        return Err(with_hint(error.cause(failure.to_string()), failure));
+    }
+    Ok(restore.volumes)
+}
+
+fn superseded(owner: &VolumeOwner) -> CommandError {
+    CommandError::new(format!("the restore of {owner} was cancelled or replaced"))
+        .hint("see `icefield events` for the reason")
+}
+
+/// Waits until the replicas are healthy on their restored volumes, which includes loading dumps. Then prints the data that each has.
+///
+/// # Errors
+/// That takes longer than `timeout`.
+pub(super) async fn wait_for_replicas(
+    client: &Client,
+    volumes: &[RestoredVolume],
+    timeout: Millis,
+) -> Result<(), CommandError> {
+    let begin = Instant::now();
+    let mut progress = ProgressText::new();
+    loop {
+        let mut waiting: Vec<String> = match client.status(None, connect::NO_WAIT).await {
+            Err(error) if error.is_transient() => vec![error.to_string()],
+            Err(error) => return Err(error.into()),
+            Ok(status) => volumes.iter().filter_map(|volume| unready(&status, volume)).collect(),
+        };
+        waiting.dedup();
+        if waiting.is_empty() {
+            break;
+        }
+        if begin.elapsed() >= timeout.duration() {
+            let error = CommandError::new(format!("the backup is downloaded, but not in service after {timeout}"))
+                .hint("the cluster keeps trying; check `icefield status` and `icefield logs`");
+            return Err(waiting.into_iter().fold(error, CommandError::cause));
+        }
+        progress.show(&waiting.join("\n"))?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    drop(progress);
+    for RestoredVolume { owner, key, node, snapshot, .. } in volumes {
+        let source = snapshot.as_ref().map(|snapshot| format!(" from {}", render::backup_snapshot(snapshot, now())));
+        output::line(&format!("restored {owner} {key} on {node}{}", source.unwrap_or_default()))?;
+    }
+    Ok(())
+}
+
+/// Returns the reason why the replica of a restored volume is not in service yet. Jobs and shared volumes have no replica to wait for.
+fn unready(status: &Status, volume: &RestoredVolume) -> Option<String> {
+    let id = volume.owner.replica()?;
+    let service = status.services.iter().find(|service| service.name == id.service);
+    let Some(replica) = service.and_then(|service| service.replicas.iter().find(|replica| replica.index == id.index))
+    else {
+        let is_wanted = service.is_some_and(|service| id.index.get() < service.desired);
+        let needs_load = volume.snapshot.as_ref().is_some_and(|snapshot| snapshot.method == CaptureMethod::Dump);
+        return (is_wanted || needs_load).then(|| format!("{id} has not started"));
+    };
+    if replica.state == ReplicaState::Healthy && replica.node.as_ref() == Some(&volume.node) {
+        return None;
+    }
+    let message = replica.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    Some(format!("{id} is not healthy yet ({}){message}", replica.state))
+}

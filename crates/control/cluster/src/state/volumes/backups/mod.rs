@@ -1,0 +1,236 @@
+//! Backups of volumes, and restores from them.
+//!
+//! The leader starts *tasks* (`reconcile::backups`). They reach agents in node configs, and their results return in heartbeats.
+//!
+//! - A repository's record outlives its volume, service and node. A new target gets a new repository, and the former ones stay readable.
+//! - The repository knows its snapshots. The list here is a cache, so a restore reads it again.
+//! - A restore writes new volumes, and replaces the previous ones only when all are complete and their users have stopped.
+//!
+//! `policies` follows the spec, `steps` and `restores` execute commands, and `sources` decides which snapshot a volume gets.
+
+mod policies;
+mod record;
+mod restores;
+mod sources;
+mod steps;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use icefield_api::{BackupKind, RestoreStatus, StateVersion, VolumeOwner};
+use icefield_plan::{
+    BackupAction, BackupTask, BackupTaskId, NodeConfig, RepositoryAccess, RepositoryId, RepositoryLocation, VolumeId,
+};
+use icefield_spec::{BackupTarget, Name, Timestamp};
+use imbl::{OrdMap, OrdSet, Vector};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::record::{ActivePolicy, BackupRecord, target_node};
+pub use self::record::{BackupSubject, RepositoryRecord};
+pub(crate) use self::restores::Restore;
+pub use self::restores::{RestorePlan, VolumeToRestore};
+pub use self::steps::{BackupStep, BackupUpdate};
+use crate::{State, changed_keys};
+
+/// The records of volumes' backups, by owner and key.
+pub(crate) type BackupRecords = OrdMap<BackupSubject, Arc<BackupRecord>>;
+
+/// The backups of all volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BackupTable {
+    /// The version of the last [`BackupStep`].
+    version: StateVersion,
+    /// The volumes that have a policy or a repository.
+    #[serde(with = "pairs")]
+    pub(crate) records: BackupRecords,
+    /// The tasks that users have requested, and that have not started.
+    pub(crate) requests: OrdSet<(BackupSubject, BackupKind)>,
+    /// The running tasks.
+    pub(crate) tasks: OrdMap<BackupTaskId, TaskRecord>,
+    /// The restores in progress, by the owner that their request names.
+    #[serde(with = "pairs")]
+    pub(crate) restores: OrdMap<VolumeOwner, Restore>,
+    /// The last finished restore of each declared owner.
+    #[serde(with = "pairs")]
+    pub(crate) finished_restores: OrdMap<VolumeOwner, RestoreStatus>,
+    /// The volumes of the last aborted restores. A node may still complete one, which must not be taken for newer data.
+    pub(crate) abandoned: Vector<VolumeId>,
+}
+
+/// A task that a node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskRecord {
+    pub(crate) node: Name,
+    pub(crate) since: Timestamp,
+    /// The volume that the repository belongs to.
+    pub(crate) subject: BackupSubject,
+    pub(crate) repository: RepositoryId,
+    pub(crate) target: BackupTarget,
+    pub(crate) secrets_namespace: Option<Name>,
+    /// The volume that is read or written.
+    pub(crate) volume: BackupSubject,
+    pub(crate) action: BackupAction,
+    /// The key of the restore that the task is part of.
+    pub(crate) restore: Option<VolumeOwner>,
+}
+
+impl TaskRecord {
+    /// Returns the kind of task; `None` if it is part of a restore.
+    pub(crate) const fn kind(&self) -> Option<BackupKind> {
+        match self.action {
+            BackupAction::Backup { .. } => Some(BackupKind::Backup),
+            BackupAction::Verify => Some(BackupKind::Verify),
+            BackupAction::List if self.restore.is_none() => Some(BackupKind::List),
+            BackupAction::List | BackupAction::Restore { .. } => None,
+        }
+    }
+
+    /// Returns true if the task locks its repository.
+    pub(crate) const fn is_exclusive(&self) -> bool {
+        matches!(self.action, BackupAction::Backup { .. } | BackupAction::Verify)
+    }
+
+    /// Returns true if the task restores the volume `id`.
+    pub(crate) fn writes(&self, id: VolumeId) -> bool {
+        matches!(self.action, BackupAction::Restore { volume, .. } if volume == id)
+    }
+}
+
+impl BackupTable {
+    /// Returns true if backups were never used.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.version == StateVersion::default()
+    }
+
+    /// Returns the IDs of the repositories that are known to have been created.
+    pub fn repository_ids(&self) -> impl Iterator<Item = RepositoryId> {
+        let all = self.records.values().flat_map(|record| &record.repositories);
+        all.filter(|repository| repository.initialized).map(|repository| repository.id)
+    }
+
+    /// Returns a repository, and the volume that it belongs to.
+    pub fn repository(&self, id: RepositoryId) -> Option<(&BackupSubject, &RepositoryRecord)> {
+        self.records.iter().find_map(|(subject, record)| Some((subject, record.repository(id)?)))
+    }
+
+    /// Returns the records whose owners [overlap](VolumeOwner::overlaps) with `owner`.
+    pub(crate) fn of(&self, owner: &VolumeOwner) -> Vec<(&BackupSubject, &BackupRecord)> {
+        let all = VolumeOwner { index: None, ..owner.clone() };
+        let Ok(smallest_key) = Name::new("0") else { return Vec::new() };
+        self.records
+            .range(BackupSubject::new(&all, &smallest_key)..)
+            .take_while(|(subject, _)| subject.owner.overlaps(&all))
+            .filter(|(subject, _)| subject.owner.overlaps(owner))
+            .map(|(subject, record)| (subject, &**record))
+            .collect()
+    }
+
+    /// Forgets all work in progress, because a restored state cannot know its outcome.
+    pub(in crate::state) fn forget_work(&mut self) {
+        self.requests.clear();
+        self.tasks.clear();
+        self.restores.clear();
+    }
+
+    fn record_mut(&mut self, subject: &BackupSubject) -> Option<&mut BackupRecord> {
+        self.records.get_mut(subject).map(Arc::make_mut)
+    }
+
+    fn take_tasks(&mut self, is_meant: impl Fn(&TaskRecord) -> bool) -> Vec<TaskRecord> {
+        let ids: Vec<BackupTaskId> = self.tasks.iter().filter(|(_, task)| is_meant(task)).map(|(id, _)| *id).collect();
+        ids.iter().filter_map(|id| self.tasks.remove(id)).collect()
+    }
+}
+
+impl State {
+    /// Returns a repository if `node` has a task for it, and so may get its credentials.
+    pub fn task_repository(&self, node: &Name, id: RepositoryId) -> Option<&RepositoryRecord> {
+        let task = self.backups.tasks.values().find(|task| task.node == *node && task.repository == id)?;
+        self.backups.records.get(&task.subject)?.repository(id)
+    }
+
+    /// Returns true if `node` has joined, is declared, and is not lost.
+    pub(crate) fn is_available(&self, node: &Name) -> bool {
+        self.nodes.get(node).is_some_and(|record| !record.lost && !record.removed) && self.declares(node.as_str())
+    }
+
+    /// Adds a node's tasks to its config, and grants for the tasks whose repositories it stores.
+    pub(super) fn fill_backups(&self, config: &mut NodeConfig) {
+        for (id, task) in &self.backups.tasks {
+            let holder = target_node(&task.target);
+            if holder == Some(&config.node) {
+                let is_backup = task.kind() == Some(BackupKind::Backup);
+                let needed = if is_backup { RepositoryAccess::Write } else { RepositoryAccess::Read };
+                let grants = config.backups.grants.entry(task.repository).or_default();
+                let access = grants.entry(task.node.clone()).or_insert(needed);
+                *access = needed.max(*access);
+            }
+            if task.node != config.node {
+                continue;
+            }
+            let location = match holder {
+                Some(node) => {
+                    let url = self.agent_url(node).map(|url| url.to_string()).unwrap_or_default();
+                    RepositoryLocation::Node { node: node.clone(), url }
+                }
+                None => RepositoryLocation::External(task.target.clone()),
+            };
+            let planned = BackupTask {
+                repository: task.repository,
+                location,
+                is_tenant_target: holder.is_none() && task.secrets_namespace.is_some(),
+                owner: task.volume.owner.clone(),
+                key: task.volume.key.clone(),
+                action: task.action.clone(),
+            };
+            config.backups.tasks.insert(*id, planned);
+        }
+    }
+
+    /// Returns the nodes whose tasks contain the URL of an agent.
+    pub(in crate::state) fn backup_clients(&self) -> BTreeSet<Name> {
+        let on_nodes = self.backups.tasks.values().filter(|task| target_node(&task.target).is_some());
+        on_nodes.map(|task| task.node.clone()).collect()
+    }
+
+    /// Returns the nodes whose configs may have changed since the backups were `before`.
+    pub(in crate::state) fn nodes_with_changed_backups(&self, before: &BackupTable) -> BTreeSet<Name> {
+        let mut nodes = BTreeSet::new();
+        for table in [before, &self.backups] {
+            for task in changed_keys(&before.tasks, &self.backups.tasks).filter_map(|id| table.tasks.get(id)) {
+                nodes.insert(task.node.clone());
+                nodes.extend(target_node(&task.target).cloned());
+            }
+            let restores =
+                changed_keys(&before.restores, &self.backups.restores).filter_map(|key| table.restores.get(key));
+            let users =
+                restores.flat_map(|restore| restore.plan.nodes.keys()).flat_map(|owner| self.placed_replicas(owner));
+            nodes.extend(users.filter_map(|user| Some(self.placed.get(&user)?.node.clone())));
+        }
+        nodes
+    }
+}
+
+/// Serializes a map as a list of pairs, because JSON object keys must be strings.
+mod pairs {
+    use imbl::OrdMap;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<K, V, S>(map: &OrdMap<K, V>, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        K: Serialize + Ord,
+        V: Serialize,
+        S: Serializer,
+    {
+        serializer.collect_seq(map)
+    }
+
+    pub(super) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<OrdMap<K, V>, D::Error>
+    where
+        K: Deserialize<'de> + Ord + Clone,
+        V: Deserialize<'de> + Clone,
+        D: Deserializer<'de>,
+    {
+        Ok(Vec::<(K, V)>::deserialize(deserializer)?.into_iter().collect())
+    }
+}

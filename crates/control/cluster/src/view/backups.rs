@@ -1,0 +1,184 @@
+//! The backups of volumes, and their conditions.
+
+use std::collections::BTreeSet;
+
+use icefield_api::Severity::{Page, Ticket};
+use icefield_api::{
+    BackupCause, BackupFailure, BackupKind, BackupRepository, BackupStatus, BackupTaskState, BackupTaskStatus, Backups,
+    Condition, ConditionKind, CopyProgress, RestorePhase, RestorePreview, RestoreStatus, SCHEMA, VolumeFault,
+    VolumeOwner,
+};
+use icefield_plan::BackupTaskId;
+use icefield_spec::{Millis, Name, Timestamp};
+
+use crate::State;
+use crate::observe::Observations;
+use crate::reconcile::backup_waits_for;
+use crate::state::{BackupRecord, BackupSubject, Restore, RestorePlan, TaskRecord, ago, target_node};
+
+/// The time by which a backup may be late, and the time for one that is running.
+const OVERDUE_AFTER: Millis = Millis::new(3_600_000);
+const OVERDUE_WHILE_RUNNING_AFTER: Millis = Millis::new(24 * 3_600_000);
+
+/// Returns the backups of all volumes, or those of `owner` with their snapshots. Only the leader knows the progress of tasks.
+pub fn backups(state: &State, seen: Option<&Observations>, owner: Option<&VolumeOwner>) -> Backups {
+    let is_meant = |other: &VolumeOwner| owner.is_none_or(|owner| owner.overlaps(other));
+    let mut subjects = subjects_in_use(state, is_meant);
+    subjects.extend(state.backups.records.keys().filter(|subject| is_meant(&subject.owner)).cloned());
+    let running = state.backups.restores.values().map(|restore| restore_status(state, seen, restore));
+    let restores = running.chain(state.backups.finished_restores.values().cloned());
+    let repositories = owner.into_iter().flat_map(|owner| state.backups.of(owner)).flat_map(|(subject, record)| {
+        record.repositories.iter().rev().map(|repository| BackupRepository {
+            id: repository.id,
+            owner: subject.owner.clone(),
+            key: subject.key.clone(),
+            target: repository.target.to_string(),
+            snapshots: repository.snapshots.clone(),
+        })
+    });
+    Backups {
+        schema: SCHEMA,
+        volumes: subjects.iter().map(|subject| status(state, seen, subject)).collect(),
+        restores: restores.filter(|restore| owner.is_none_or(|owner| restore.involves(owner))).collect(),
+        repositories: repositories.collect(),
+        cluster: state.cluster_backup.as_ref().filter(|_| owner.is_none()).map(|record| record.status.clone()),
+    }
+}
+
+/// Returns the backups of the attached volumes. Progress is left out, because it does not advance the index of the status.
+pub(super) fn backups_in_use(state: &State) -> Vec<BackupStatus> {
+    subjects_in_use(state, |_| true).iter().map(|subject| status(state, None, subject)).collect()
+}
+
+fn subjects_in_use(state: &State, is_meant: impl Fn(&VolumeOwner) -> bool) -> BTreeSet<BackupSubject> {
+    let attached = state.volumes.iter().filter(|(owner, volume)| volume.is_attached() && is_meant(owner));
+    let subjects = attached.map(|(owner, volume)| {
+        let of_all = BackupSubject::new(&VolumeOwner { index: None, ..owner.clone() }, &volume.key);
+        let is_replicated = state.backups.records.get(&of_all).is_some_and(|record| record.active.is_some());
+        if is_replicated { of_all } else { BackupSubject::new(owner, &volume.key) }
+    });
+    subjects.collect()
+}
+
+fn status(state: &State, seen: Option<&Observations>, subject: &BackupSubject) -> BackupStatus {
+    let none = BackupRecord::default();
+    let record = state.backups.records.get(subject).map_or(&none, |record| &**record);
+    let is_removed = |node: &Name| state.nodes.get(node).is_none_or(|node| node.removed);
+    let volumes = state.backed_up_volumes(subject);
+    let lost = !volumes.is_empty()
+        && volumes.iter().all(|(_, volume)| volume.fault == Some(VolumeFault::Missing) || is_removed(&volume.node));
+    let existing =
+        record.own_repositories().filter(|one| !one.missing && !target_node(&one.target).is_some_and(is_removed));
+    let running = state.backups.tasks.iter().filter(|(_, task)| task.subject == *subject).filter_map(|(id, task)| {
+        Some(BackupTaskStatus {
+            kind: task.kind()?,
+            node: Some(task.node.clone()),
+            progress: progress(seen, *id, task),
+        })
+    });
+    let waiting = [BackupKind::List, BackupKind::Backup, BackupKind::Verify]
+        .into_iter()
+        .filter(|kind| state.backups.requests.contains(&(subject.clone(), *kind)))
+        .map(|kind| BackupTaskStatus { kind, node: None, progress: None });
+    BackupStatus {
+        owner: subject.owner.clone(),
+        key: subject.key.clone(),
+        lost,
+        schedule: record.active.as_ref().map(|active| active.policy.schedule.cron.clone()),
+        target: record.repositories.last().map(|repository| repository.target.to_string()),
+        latest: existing.filter_map(|one| one.snapshots.first()).max_by_key(|snapshot| snapshot.time).cloned(),
+        tasks: running.chain(waiting).collect(),
+        outcomes: record.outcomes.clone(),
+    }
+}
+
+fn progress(seen: Option<&Observations>, id: BackupTaskId, task: &TaskRecord) -> Option<CopyProgress> {
+    match seen?.node(task.node.as_str())?.backup_task(id)? {
+        BackupTaskState::Running(progress) => Some(*progress),
+        BackupTaskState::Done { .. } | BackupTaskState::Failed(_) => None,
+    }
+}
+
+fn restore_status(state: &State, seen: Option<&Observations>, restore: &Restore) -> RestoreStatus {
+    let mut status = restore.status(restore.phase());
+    for (shown, volume) in status.volumes.iter_mut().zip(&restore.plan.volumes) {
+        let task = state.backups.tasks.iter().find(|(_, task)| task.writes(volume.id));
+        shown.progress = task.and_then(|(id, task)| progress(seen, *id, task));
+    }
+    status
+}
+
+/// Returns the snapshots that a restore would choose from those last listed, and the volumes that it would leave empty.
+///
+/// # Errors
+/// A volume has no usable snapshot.
+pub fn restore_preview(state: &State, plan: &RestorePlan) -> Result<RestorePreview, BackupFailure> {
+    let chosen = state.choose_snapshots(plan)?;
+    let volumes = plan.volumes.iter().zip(&chosen).map(|(volume, chosen)| volume.status(Some(chosen)));
+    let mut emptied = Vec::new();
+    let mut unchanged = Vec::new();
+    let named = state.owners_to_restore(&plan.request.owner).unwrap_or_default();
+    for owner in named.iter().chain(plan.nodes.keys()).collect::<BTreeSet<_>>() {
+        for volume in state.volumes.attached(owner).filter(|volume| !plan.writes(owner, &volume.key)) {
+            let stays = plan.nodes.get(owner).is_none_or(|node| volume.exists_on(node));
+            let list = if stays { &mut unchanged } else { &mut emptied };
+            list.push((owner.clone(), volume.key.clone()));
+        }
+    }
+    Ok(RestorePreview { schema: SCHEMA, volumes: volumes.collect(), emptied, unchanged })
+}
+
+/// Returns the conditions of failed backups, test restores and restores.
+pub(super) fn failed_backups(state: &State) -> Vec<Condition> {
+    let new = |kind, owner: &VolumeOwner, message, failure: &BackupFailure, retry: String| {
+        let hint = failure.cause.hint().map_or_else(|| retry.clone(), |hint| format!("{hint}; {retry}"));
+        Condition::new(kind, Ticket, format!("volume/{owner}"), message).hint(hint)
+    };
+    let mut conditions = Vec::new();
+    for (subject, record) in state.backups.records.iter().filter(|(_, record)| record.active.is_some()) {
+        let owner = &subject.owner;
+        for (task, kind, command) in [
+            (BackupKind::Backup, ConditionKind::BackupFailed, "create"),
+            (BackupKind::Verify, ConditionKind::BackupVerifyFailed, "verify"),
+        ] {
+            let Some((at, failure)) = record.failure(task) else { continue };
+            let message = format!("the {task} of {subject} failed: {failure}");
+            let retry = format!("`icefield backup {command} {owner}` tries again now");
+            conditions.push(new(kind, owner, message, failure, retry).since(at));
+        }
+    }
+    for RestoreStatus { owner, since, phase, .. } in state.backups.finished_restores.values() {
+        if let RestorePhase::Failed(failure) = phase
+            && failure.cause != BackupCause::Cancelled
+        {
+            let message = format!("the restore of {owner} failed, and its volumes are unchanged: {failure}");
+            let retry = format!("restore again, or dismiss this with `icefield backup cancel {owner}`");
+            conditions.push(new(ConditionKind::RestoreFailed, owner, message, failure, retry).since(*since));
+        }
+    }
+    conditions
+}
+
+/// Returns the conditions of volumes whose scheduled backup has not succeeded in time.
+pub(super) fn overdue_backups(state: &State, seen: &Observations, now: Timestamp) -> Vec<Condition> {
+    if state.is_provisional() {
+        return Vec::new();
+    }
+    let overdue = |subject: &BackupSubject, record: &BackupRecord| {
+        let expected = record.expected_backup().filter(|expected| now > *expected + OVERDUE_AFTER)?;
+        let is_its_backup = |task: &TaskRecord| task.subject == *subject && task.kind() == Some(BackupKind::Backup);
+        // A retry does not count, or the alert would flap.
+        let is_running =
+            record.failure(BackupKind::Backup).is_none() && state.backups.tasks.values().any(is_its_backup);
+        if is_running && now <= expected + OVERDUE_WHILE_RUNNING_AFTER {
+            return None;
+        }
+        let last = record.succeeded.map_or_else(|| "it has none".into(), |at| format!("the last was {}", ago(now, at)));
+        let reason = backup_waits_for(state, seen, subject).map(|reason| format!(": {reason}")).unwrap_or_default();
+        let message = format!("the backup of {subject} is overdue ({last}){reason}");
+        let condition =
+            Condition::new(ConditionKind::BackupOverdue, Page, format!("volume/{}", subject.owner), message);
+        Some(condition.hint(format!("see `icefield backup list {}`", subject.owner)).since(expected))
+    };
+    state.backups.records.iter().filter_map(|(subject, record)| overdue(subject, record)).collect()
+}

@@ -1,0 +1,238 @@
+//! The schedule of backups, and the choice of their targets.
+
+use icefield_api::{BackupCause, BackupKind, BackupRequest, Backups, ConditionKind, VolumeOwner, VolumeRemoval};
+use icefield_cluster::state::{BackupStep, VolumeStep};
+use icefield_cluster::{Applied, Command, State, view};
+use icefield_plan::{RepositoryAccess, SnapshotId};
+use icefield_spec::{BackupPolicy, BackupTarget, Name, NamedVolume, Service, Spec};
+
+use crate::declare::{name, spec, store};
+use crate::volumes::{self, assert_condition, assert_refused};
+use crate::world::World;
+
+const HOUR: u64 = 60;
+
+pub(crate) fn owner(text: &str) -> VolumeOwner {
+    text.parse().unwrap()
+}
+
+pub(crate) fn to_directory(path: &str) -> BackupPolicy {
+    BackupPolicy { target: Some(BackupTarget::Directory { path: path.into() }), ..BackupPolicy::default() }
+}
+
+pub(crate) fn database(replicas: u32, policy: BackupPolicy) -> Service {
+    Service { backups: [(name("data"), policy)].into(), ..store("v1", replicas) }
+}
+
+pub(crate) fn one_database(nodes: u32, policy: BackupPolicy) -> Spec {
+    spec(nodes, &[("db", database(1, policy))])
+}
+
+pub(crate) fn step(world: &mut World, step: BackupStep) -> Applied {
+    world.propose(Command::Backup { at: world.time(), step })
+}
+
+pub(crate) fn request(world: &mut World, of: &str, kind: BackupKind) -> Applied {
+    step(world, BackupStep::Request(BackupRequest { owner: owner(of), kind }))
+}
+
+pub(crate) fn backups(world: &World, of: &str) -> Backups {
+    view::backups(&world.state, Some(&world.seen), Some(&owner(of)))
+}
+
+/// Backs up the volumes of an owner, and returns the first one's snapshot.
+pub(crate) fn back_up(world: &mut World, of: &str) -> Result<SnapshotId, BackupCause> {
+    assert!(matches!(request(world, of, BackupKind::Backup), Applied::Done(_)));
+    world.until(10_000, |world| backups(world, of).volumes.iter().all(|volume| volume.tasks.is_empty()));
+    let volume = backups(world, of).volumes.remove(0);
+    match &volume.outcomes[&BackupKind::Backup].failure {
+        Some(failure) => Err(failure.cause),
+        None => Ok(volume.latest.unwrap().id),
+    }
+}
+
+/// Returns the node that stores the backups of `db/0`.
+pub(crate) fn holder(world: &World) -> Name {
+    name(backups(world, "db/0").repositories[0].target.strip_prefix("node ").unwrap())
+}
+
+pub(crate) fn lose(world: &mut World, node: &Name) {
+    world.agents.get_mut(node).unwrap().lose_power();
+    world.until(30_000, |world| world.state.nodes[node].lost);
+}
+
+pub(crate) fn conditions(world: &World) -> Vec<ConditionKind> {
+    world.status().conditions.iter().map(|condition| condition.kind).collect()
+}
+
+/// Skips some minutes, and returns the number of tasks that then run.
+fn tasks_after(world: &mut World, minutes: u64) -> u32 {
+    let before = world.restic.finished;
+    world.stall(minutes * 60_000);
+    world.run(2_000);
+    world.restic.finished - before
+}
+
+#[test]
+fn backups_and_test_restores_follow_their_schedules_without_placement_decisions() {
+    // The model begins on a Thursday, at 00:16.
+    let mut world = World::settled(&one_database(2, BackupPolicy::default()));
+    let decisions = world.decisions();
+    assert_eq!(world.status().backups[0].latest, None);
+    assert_eq!([9, 1, 2 * HOUR, HOUR, 20 * HOUR].map(|minutes| tasks_after(&mut world, minutes)), [0, 1, 0, 1, 0]);
+    assert_eq!(
+        tasks_after(&mut world, 72 * HOUR),
+        2,
+        "missed backups are made up for once, and Sunday has a test restore"
+    );
+    assert_eq!(world.status().backups[0].outcomes[&BackupKind::Verify].failure, None);
+    assert_eq!(world.decisions(), decisions);
+    assert_eq!(conditions(&world), []);
+    let stored: State = serde_json::from_str(&serde_json::to_string(&world.state).unwrap()).unwrap();
+    assert_eq!(stored.backups, world.state.backups);
+}
+
+#[test]
+fn failures_alert_and_are_retried_with_backoff() {
+    let mut world = World::settled(&one_database(2, BackupPolicy::default()));
+    world.restic.fault = Some(BackupCause::TargetFull);
+    assert_eq!([10, 1, 1, 1, 3, 1].map(|minutes| tasks_after(&mut world, minutes)), [1, 1, 0, 1, 0, 1]);
+    assert_condition(&world, "the backup of the volume \"data\" of db/0 failed: the target is full");
+    tasks_after(&mut world, HOUR);
+    assert_eq!(conditions(&world), [ConditionKind::BackupOverdue, ConditionKind::BackupFailed]);
+    world.restic.fault = None;
+    tasks_after(&mut world, HOUR);
+    assert_eq!(conditions(&world), []);
+
+    world.restic.fault = Some(BackupCause::Damaged);
+    request(&mut world, "db", BackupKind::Verify);
+    world.until(5_000, |world| conditions(world) == [ConditionKind::BackupVerifyFailed]);
+    request(&mut world, "db", BackupKind::Verify);
+    step(&mut world, BackupStep::Cancel(owner("db")));
+    assert_eq!(conditions(&world), [ConditionKind::BackupVerifyFailed], "a cancellation has repaired nothing");
+}
+
+#[test]
+fn a_lost_node_interrupts_its_backup_and_makes_the_next_overdue() {
+    let mut world = World::settled(&one_database(3, BackupPolicy::default()));
+    let home = world.node_of("db/0").unwrap();
+    world.restic.is_slow = true;
+    tasks_after(&mut world, 10);
+    lose(&mut world, &home);
+    assert_condition(&world, &format!("failed: interrupted: node {home} is unavailable"));
+    tasks_after(&mut world, 2 * HOUR);
+    assert_condition(&world, &format!("is overdue (it has none): node {home} is unavailable"));
+}
+
+#[test]
+fn only_the_node_with_a_task_has_access_and_only_while_it_runs() {
+    let mut world = World::settled(&one_database(3, BackupPolicy::default()));
+    world.restic.is_slow = true;
+    request(&mut world, "db/0", BackupKind::Backup);
+    world.run(1_000);
+    world.change_leader();
+    world.run(1_000);
+    let home = world.node_of("db/0").unwrap();
+    let holder = holder(&world);
+    let id = backups(&world, "db/0").repositories[0].id;
+    let grants = |world: &World| world.state.node_config(&holder).unwrap().config.backups.grants;
+    assert_eq!(grants(&world)[&id], [(home.clone(), RepositoryAccess::Write)].into());
+    assert!(world.state.task_repository(&home, id).is_some());
+    assert!(world.state.task_repository(&holder, id).is_none());
+
+    step(&mut world, BackupStep::Cancel(owner("db")));
+    assert!(grants(&world).is_empty() && world.state.task_repository(&home, id).is_none());
+    assert_eq!(conditions(&world), []);
+    assert_refused(step(&mut world, BackupStep::Cancel(owner("db"))), "no backup or restore of db is in progress");
+}
+
+#[test]
+fn a_node_runs_two_backups_at_a_time() {
+    let mut world = World::settled(&spec(1, &[("db", database(5, to_directory("/a")))]));
+    world.restic.is_slow = true;
+    tasks_after(&mut world, 10);
+    assert_eq!(world.state.node_config(&name("n1")).unwrap().config.backups.tasks.len(), 2);
+    world.restic.is_slow = false;
+    world.until(5_000, |world| world.status().backups.iter().all(|volume| volume.latest.is_some()));
+}
+
+#[test]
+fn a_lost_target_node_is_replaced_after_three_failures() {
+    let mut world = World::settled(&one_database(3, BackupPolicy::default()));
+    back_up(&mut world, "db/0").unwrap();
+    let first = holder(&world);
+    lose(&mut world, &first);
+    for _ in 0..3 {
+        assert_eq!(back_up(&mut world, "db/0"), Err(BackupCause::Unreachable));
+    }
+    back_up(&mut world, "db/0").unwrap();
+    world.agents.get_mut(&first).unwrap().powered = true;
+    world.until(30_000, |world| !world.state.nodes[&first].lost);
+    back_up(&mut world, "db/0").unwrap();
+    let counts: Vec<usize> = backups(&world, "db/0").repositories.iter().map(|one| one.snapshots.len()).collect();
+    assert_eq!(counts, [2, 1]);
+}
+
+#[test]
+fn a_repository_that_has_vanished_is_not_created_again() {
+    let mut world = World::settled(&one_database(1, to_directory("/a")));
+    back_up(&mut world, "db/0").unwrap();
+    let unmounted = std::mem::take(&mut world.restic.repositories);
+    for _ in 0..5 {
+        assert_eq!(back_up(&mut world, "db/0"), Err(BackupCause::RepositoryMissing));
+    }
+    assert_eq!(world.status().backups[0].latest, None);
+    world.restic.repositories = unmounted;
+    back_up(&mut world, "db/0").unwrap();
+    assert_eq!(backups(&world, "db/0").repositories[0].snapshots.len(), 2);
+}
+
+#[test]
+fn a_repository_follows_a_rename_and_outlives_its_service() {
+    let mut named = database(1, BackupPolicy::default());
+    named.named_volume = Some(NamedVolume { volume: name("data"), name: name("orders") });
+    let mut world = World::settled(&spec(2, &[("db", named.clone())]));
+    back_up(&mut world, "db/0").unwrap();
+    world.apply(&spec(2, &[("postgres", named)]));
+    world.until(30_000, World::is_settled);
+    back_up(&mut world, "postgres/0").unwrap();
+    world.apply(&spec(2, &[]));
+    assert_eq!(tasks_after(&mut world, 48 * HOUR), 0);
+    assert_eq!(conditions(&world), []);
+    assert_eq!(backups(&world, "postgres").repositories[0].snapshots.len(), 2);
+    assert_refused(request(&mut world, "postgres", BackupKind::Backup), "no volume with a backup policy");
+}
+
+#[test]
+fn the_endless_backups_of_one_team_block_no_other() {
+    let mut slow = Service { namespace: Some(name("slow")), ..database(3, BackupPolicy::default()) };
+    for key in ["a", "b", "c", "d"] {
+        slow.unit.volumes.insert(name(key), icefield_spec::Volume::default());
+        slow.backups.insert(name(key), BackupPolicy::default());
+    }
+    let mut declared = spec(1, &[("slow/db", slow), ("db", database(1, BackupPolicy::default()))]);
+    declared.backup = Some(Box::new(to_directory("/a")));
+    let mut world = World::settled(&declared);
+    world.restic.is_slow = true;
+    for (of, kind) in [("slow/db", BackupKind::Backup), ("db", BackupKind::Backup), ("db", BackupKind::List)] {
+        request(&mut world, of, kind);
+        world.run(1_000);
+    }
+    let tasks = backups(&world, "db").volumes.remove(0).tasks;
+    assert_eq!(tasks.iter().filter(|task| task.node.is_some()).count(), 2, "{tasks:?}");
+}
+
+#[test]
+fn a_renamed_service_does_not_inherit_the_last_backup_of_its_namesake() {
+    let mut named = database(1, BackupPolicy::default());
+    named.named_volume = Some(NamedVolume { volume: name("data"), name: name("orders") });
+    let mut world = World::settled(&spec(2, &[("db", database(1, BackupPolicy::default())), ("next", named.clone())]));
+    let own = back_up(&mut world, "next/0").unwrap();
+    back_up(&mut world, "db/0").unwrap();
+    let removal = VolumeRemoval { owner: owner("db/0"), node: world.node_of("db/0").unwrap(), id: None };
+    world.apply(&spec(2, &[("next", named.clone())]));
+    world.run(5_000);
+    assert!(matches!(volumes::step(&mut world, VolumeStep::Remove(removal)), Applied::Done(_)));
+    assert!(matches!(world.apply(&spec(2, &[("db", named)])), Applied::Done(_)));
+    assert_eq!(backups(&world, "db/0").volumes.remove(0).latest.unwrap().id, own);
+}

@@ -1,0 +1,66 @@
+//! A model of the repositories, and of agents that run tasks on them.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{
+    BackupCause, BackupFailure, BackupSnapshot, BackupTaskState, CaptureMethod, CopyProgress, StoredVolume,
+    VolumeMetadata,
+};
+use icefield_plan::{BackupAction, BackupTask, Epoch, RepositoryId, SnapshotId, VolumeId};
+use icefield_spec::Timestamp;
+
+#[derive(Debug, Default)]
+pub(crate) struct Restic {
+    /// The snapshots of each repository, newest first.
+    pub(crate) repositories: BTreeMap<RepositoryId, Vec<BackupSnapshot>>,
+    /// The snapshot that each restored volume was written from.
+    pub(crate) restored: BTreeMap<VolumeId, SnapshotId>,
+    /// The failure of all tasks.
+    pub(crate) fault: Option<BackupCause>,
+    /// True while no task finishes.
+    pub(crate) is_slow: bool,
+    /// The number of finished tasks.
+    pub(crate) finished: u32,
+}
+
+impl Restic {
+    pub(crate) fn run(
+        &mut self,
+        task: &BackupTask,
+        disk: &mut BTreeMap<VolumeId, StoredVolume>,
+        now: u64,
+    ) -> BackupTaskState {
+        let fail = |cause| BackupTaskState::Failed(BackupFailure::new(cause, "restic failed"));
+        if self.is_slow {
+            return BackupTaskState::Running(CopyProgress::default());
+        }
+        self.finished += 1;
+        if let Some(cause) = self.fault {
+            return fail(cause);
+        }
+        if matches!(task.action, BackupAction::Backup { initialize: true, .. }) {
+            self.repositories.entry(task.repository).or_default();
+        }
+        let Some(snapshots) = self.repositories.get_mut(&task.repository) else {
+            return fail(BackupCause::RepositoryMissing);
+        };
+        match &task.action {
+            BackupAction::Backup { volume, .. } => {
+                assert!(disk.contains_key(volume));
+                let id = format!("{:08x}", self.finished).repeat(8).parse().unwrap();
+                let time = Timestamp::from_millis(now);
+                snapshots
+                    .insert(0, BackupSnapshot { id, time, volume: *volume, method: CaptureMethod::Copy, size: None });
+            }
+            BackupAction::Restore { snapshot, volume, .. } => {
+                assert!(snapshots.iter().any(|one| one.id == *snapshot));
+                let metadata = VolumeMetadata::new(*volume, Epoch::FIRST, task.owner.clone(), task.key.clone());
+                assert_eq!(disk.insert(*volume, StoredVolume { metadata: Some(metadata), mounted: false }), None);
+                self.restored.insert(*volume, snapshot.clone());
+                return BackupTaskState::Done { snapshots: Vec::new() };
+            }
+            BackupAction::Verify | BackupAction::List => {}
+        }
+        BackupTaskState::Done { snapshots: snapshots.clone() }
+    }
+}

@@ -1,0 +1,142 @@
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{ClusterBackupKind, ClusterSnapshot};
+use icefield_cluster::state::{ClusterBackupRun, DisasterRecoveryStep};
+use icefield_cluster::{Command, State};
+use icefield_raft::{DirectoryDisk, Disk, Leader, Member};
+use icefield_restic::{Labels, Location, Repository};
+use icefield_spec::BackupTarget;
+
+use super::download::download;
+use super::{ClusterBackupError, PACKAGES, REPOSITORY, STATE, Scratch, blocking, remove};
+use crate::RestoreSecrets;
+use crate::http::App;
+use crate::http::handlers::recovery::credentials;
+
+/// The interval between two checks of the schedule.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The disk space that a test restore leaves free, in bytes.
+const DISK_RESERVE_BYTES: u64 = 256 << 20;
+
+/// Takes and tests backups whenever this server is the leader, until cancelled. `data` is the server's directory.
+#[tracing::instrument(name = "cluster_backup", skip_all)]
+pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
+    let mut leader = app.group.leader();
+    // restic runs in another working directory.
+    let directory = std::path::absolute(&data).unwrap_or(data).join("backup.tmp");
+    loop {
+        // Its links would keep deleted packages on the disk.
+        let scratch = Scratch::clear(directory.clone());
+        let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) else {
+            return;
+        };
+        tokio::select! {
+            _ = leader.wait_for(|leader| *leader != term) => {}
+            () = run_as_leader(&app, &scratch.0) => {}
+        }
+    }
+}
+
+async fn run_as_leader(app: &App, scratch: &Path) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let state = app.group.state().await;
+        if state.cluster_backup.is_none() {
+            remove(scratch);
+            continue;
+        }
+        let Some(step) = run_due(app, &state, scratch).await else { continue };
+        // Without this record the run is still due, and would be repeated at once.
+        while app.group.propose(Command::DisasterRecovery { at: app.clock.now(), step: step.clone() }).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Executes the run that is due, if any, and returns the step that records its outcome.
+async fn run_due(app: &App, state: &State, scratch: &Path) -> Option<DisasterRecoveryStep> {
+    let run = state.due_cluster_backup(app.clock.now())?;
+    let policy = state.spec.as_ref()?.backup.as_ref()?;
+    let target = policy.target.as_ref()?;
+    let latest = state.cluster_backup.as_ref()?.status.latest.as_ref();
+    let ClusterBackupRun { kind, applies_retention, .. } = run;
+    let mut snapshot = None;
+    let outcome = async {
+        let repository = open(app, target, scratch).await?;
+        if kind == ClusterBackupKind::Verify {
+            return verify(app, &repository, latest.ok_or(ClusterBackupError::NoSnapshots)?, scratch).await;
+        }
+        // A repository that has disappeared must raise an alert, and not be replaced by an empty one.
+        if latest.is_none() {
+            repository.init().await?;
+        }
+        snapshot = Some(back_up(app, &repository, scratch).await?);
+        if applies_retention {
+            repository.apply_retention(REPOSITORY, &policy.keep).await?;
+        }
+        Ok(())
+    }
+    .await;
+    match &outcome {
+        Ok(()) => tracing::info!(?kind, %target, "succeeded"),
+        Err(error) => tracing::warn!(?kind, %target, %error, "failed"),
+    }
+    Some(DisasterRecoveryStep::Finish { run, snapshot, error: outcome.err().map(|error| error.to_string().into()) })
+}
+
+async fn open(app: &App, target: &BackupTarget, scratch: &Path) -> Result<Repository, ClusterBackupError> {
+    let credentials = credentials(app, REPOSITORY, target, target.secret_names(), None).await;
+    let credentials = credentials.map_err(|error| ClusterBackupError::Credentials(error.message().into()))?;
+    let location = Location::of(target, REPOSITORY, &credentials.secrets)?;
+    Ok(Repository::new(location, credentials.password, &scratch.join("restic")))
+}
+
+async fn back_up(app: &App, repository: &Repository, scratch: &Path) -> Result<ClusterSnapshot, ClusterBackupError> {
+    let time = app.clock.now();
+    let state = app.group.current_state().await?;
+    let packages = app.packages.gather(&state).await?;
+    let store = app.packages.packages().clone();
+    let staged = scratch.join("snapshot");
+    let staged = blocking(move || {
+        store.link_into(&staged.join(PACKAGES), &packages)?;
+        fs::write(staged.join(STATE), icefield_raft::encode_backup(&state)?)?;
+        Ok(staged)
+    })
+    .await?;
+    let labels = Labels { host: REPOSITORY.into(), time, tags: Vec::new() };
+    let summary = repository.backup(&staged, &[STATE, PACKAGES], &labels).await?;
+    Ok(ClusterSnapshot { id: summary.snapshot, time, bytes: summary.bytes })
+}
+
+/// Restores `snapshot` into a temporary directory, by the same code as a real restore.
+async fn verify(
+    app: &App,
+    repository: &Repository,
+    snapshot: &ClusterSnapshot,
+    scratch: &Path,
+) -> Result<(), ClusterBackupError> {
+    let key = app.vault.recovery_key(&*app.group.state().await);
+    let key = key.map_err(|error| ClusterBackupError::Credentials(error.to_string()))?;
+    let data = Scratch::clear(scratch.join("restored"));
+    let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.0.clone())?);
+    // A package exists twice while it is imported.
+    let needed = 2 * snapshot.bytes + DISK_RESERVE_BYTES;
+    if disk.free()? < needed {
+        return Err(ClusterBackupError::NoSpace(needed));
+    }
+    repository.check().await?;
+    let mut backup = download(repository, Some(&snapshot.id), &data.0).await?;
+    if let Some(package) = backup.corrupt_packages.pop() {
+        return Err(ClusterBackupError::CorruptPackage(package));
+    }
+    let me = Member::new(app.group.name(), app.api.clone());
+    blocking(move || {
+        crate::restore(&disk, me, icefield_raft::new_group(), &backup.state, RestoreSecrets::Standby(&key))?;
+        drop(data);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,128 @@
+//! The recovery key, the credentials of repositories, and the backups of the control plane.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use icefield_api::{
+    ClusterBackupKind, ClusterBackupStatus, Done, ErrorCode, ExportedRecoveryKey, RepositoryCredentials, Role, SCHEMA,
+};
+use icefield_cluster::Command;
+use icefield_cluster::access::Caller;
+use icefield_cluster::state::{DisasterRecoveryStep, SecretId};
+use icefield_plan::RepositoryId;
+use icefield_spec::{BackupTarget, Name};
+
+use super::secrets::{failure, key_to_seal_with};
+use crate::http::app::{App, name, outcome_to_result};
+use crate::http::auth::sender::Sender;
+use crate::http::error::ApiError;
+use crate::http::write::{JsonWrite, Write};
+
+/// Returns the recovery key, once the audit log has the request.
+pub(crate) async fn export_key(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+) -> Result<Json<ExportedRecoveryKey>, ApiError> {
+    key_to_seal_with(&app).await?;
+    let key = app.vault.recovery_key(&*app.group.state().await).map_err(failure)?;
+    app.audit(sender.author.facts(None, "done".into())).await?;
+    let step = DisasterRecoveryStep::KeyExported(key.id());
+    outcome_to_result(app.group.propose(Command::DisasterRecovery { at: app.clock.now(), step }).await?)?;
+    Ok(Json(ExportedRecoveryKey { schema: SCHEMA, key: key.reveal().as_bytes().to_vec().into() }))
+}
+
+/// Returns the credentials of a repository to a node that has a task on it.
+pub(crate) async fn task_credentials(
+    State(app): State<Arc<App>>,
+    Path((node, repository)): Path<(String, String)>,
+) -> Result<Json<RepositoryCredentials>, ApiError> {
+    let state = app.state().await?;
+    let record = state
+        .task_repository(&name(&node)?, repository_id(&repository)?)
+        .ok_or_else(|| ApiError::not_found(format!("node {node} has no task for the repository {repository}")))?;
+    credentials(&app, &repository, &record.target, record.target.secret_names(), record.secrets_namespace.as_ref())
+        .await
+        .map(Json)
+}
+
+/// Returns the credentials of a repository to a user, once the audit log has the request.
+pub(crate) async fn reveal_credentials(
+    State(app): State<Arc<App>>,
+    Path(repository): Path<String>,
+    sender: Sender,
+) -> Result<Json<RepositoryCredentials>, ApiError> {
+    let state = app.state().await?;
+    let (subject, record) = state
+        .backups
+        .repository(repository_id(&repository)?)
+        .filter(|(subject, _)| sender.scope(&state).has(&subject.owner.service))
+        .ok_or_else(|| ApiError::not_found(format!("repository {repository} not found")))?;
+    // The target's secrets could also delete the repositories of others.
+    let is_admin = matches!(sender.caller, Caller::Local | Caller::User { role: Role::Admin, .. });
+    let secrets = if is_admin { record.target.secret_names() } else { Vec::new() };
+    let credentials =
+        credentials(&app, &repository, &record.target, secrets, record.secrets_namespace.as_ref()).await?;
+    app.audit(sender.author.facts(None, format!("read the backup credentials of {}", subject.owner))).await?;
+    Ok(Json(credentials))
+}
+
+fn repository_id(text: &str) -> Result<RepositoryId, ApiError> {
+    text.parse::<RepositoryId>().map_err(|error| ApiError::invalid(error.to_string()))
+}
+
+/// Returns the password of `repository`, and the secrets of `namespace` with these `names`.
+pub(crate) async fn credentials(
+    app: &App,
+    repository: &str,
+    target: &BackupTarget,
+    names: Vec<&Name>,
+    namespace: Option<&Name>,
+) -> Result<RepositoryCredentials, ApiError> {
+    let key = key_to_seal_with(app).await?;
+    let state = app.group.state().await;
+    let mut secrets = BTreeMap::new();
+    for name in names {
+        let id = SecretId { namespace: namespace.cloned(), name: name.clone() };
+        let (_, version) = state.secrets.newest(&id).ok_or_else(|| {
+            let message = format!("the target's secret {id} does not exist; create it with `icefield secret set`");
+            ApiError::new(ErrorCode::UnknownSecret, message)
+        })?;
+        secrets.insert(name.clone(), key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+    }
+    let password = app.vault.recovery_key(&state).map_err(failure)?.password(repository);
+    let repository =
+        icefield_restic::repository_url(target, repository).unwrap_or_else(|| format!("backups/{repository}"));
+    Ok(RepositoryCredentials { schema: SCHEMA, repository, target: target.clone(), password, secrets })
+}
+
+/// Returns the state of the control plane's backups.
+pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterBackupStatus>, ApiError> {
+    let status = app.state().await?.cluster_backup.as_ref().map(|record| record.status.clone());
+    status.map(Json).ok_or_else(|| {
+        ApiError::not_found(
+            "the control plane has no backup target; declare one with cluster(backup = …), or back up to a file",
+        )
+    })
+}
+
+/// Queues a backup of the control plane, or a test restore.
+pub(crate) async fn request(
+    State(app): State<Arc<App>>,
+    JsonWrite(write, body): JsonWrite<ClusterBackupKind>,
+) -> Result<Json<ClusterBackupStatus>, ApiError> {
+    let step = DisasterRecoveryStep::Request(body.parse().await?);
+    if app.state().await?.is_provisional() {
+        let message = "this cluster was restored, and does not write to its backups yet; `icefield status` shows what it waits for";
+        return Err(ApiError::new(ErrorCode::Conflict, message));
+    }
+    app.change(&write, Command::DisasterRecovery { at: app.clock.now(), step }).await?;
+    status(State(app)).await
+}
+
+/// Ends the standby of a restored cluster.
+pub(crate) async fn promote(State(app): State<Arc<App>>, write: Write) -> Result<Json<Done>, ApiError> {
+    app.change(&write, Command::DisasterRecovery { at: app.clock.now(), step: DisasterRecoveryStep::Promote }).await?;
+    Ok(Json(Done { schema: SCHEMA }))
+}

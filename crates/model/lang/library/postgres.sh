@@ -1,0 +1,112 @@
+# Starts, configures, checks and backs up the servers of postgres(). The first argument names a function.
+# shellcheck shell=sh
+set -eu
+
+# Debian keeps the server's programs out of PATH.
+for directory in /usr/lib/postgresql/*/bin; do PATH=$directory:$PATH; done
+
+# Starts the only server. The arguments are its settings.
+single() {
+  if [ -e "$VOLUME_DATA/cluster/membership.json" ]; then
+    echo "this volume belongs to one of three replicas, and may lack writes: set replicas = 3, or restore a backup" >&2
+    exit 1
+  fi
+  prepare
+  initialize
+  # Clients must not connect before the password is set.
+  postgres "$@" --listen_addresses= &
+  server=$!
+  trap 'kill -INT $server; wait $server; exit' INT
+  until pg_isready --quiet; do
+    kill -0 $server
+    sleep 0.2
+  done
+  configure
+  kill -INT $server
+  wait $server
+  exec postgres "$@" '--listen_addresses=*'
+}
+
+# Starts one of three servers.
+member() {
+  prepare
+  exec python3 -u "$FILE_PATRONI_MEMBER_PY"
+}
+
+prepare() {
+  [ -e /bin/sh ] || ln -s "$(command -v sh)" /bin/sh
+  cd "$VOLUME_DATA"
+  if [ -e backup_label ]; then adopt_backup; fi
+  # Icefield has locked the volume, and in a new container the old PID means nothing.
+  rm -f "$PGDATA/postmaster.pid"
+}
+
+# A restore puts the data at the top of the volume, where Patroni could not replace it. This resumes if it is interrupted.
+adopt_backup() {
+  # These describe the cluster that was backed up.
+  rm -f patroni.dynamic.json ./*.conf.backup
+  if [ -e postgresql.base.conf ]; then mv postgresql.base.conf postgresql.conf; fi
+  [ -d pgdata ] || mkdir -m 700 pgdata
+  for entry in *; do
+    case $entry in
+      pgdata | backup_label) ;;
+      *) mv "$entry" pgdata ;;
+    esac
+  done
+  sync . pgdata
+  mv backup_label pgdata
+  sync . pgdata
+}
+
+# Creates an empty data directory atomically, unless there is one.
+initialize() {
+  if [ -e "$PGDATA" ]; then return; fi
+  rm -rf "$PGDATA.new"
+  initdb --pgdata="$PGDATA.new" --auth=reject --encoding=UTF8 --locale=C.UTF-8 --data-checksums --no-instructions
+  mv "$PGDATA.new" "$PGDATA"
+  sync "$VOLUME_DATA"
+}
+
+# Sets the passwords after each start, because the secrets may have changed, or the data may come from another service's backup.
+configure() {
+  psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --dbname postgres <<'SQL'
+-- Standbys cannot connect before this has run.
+SET synchronous_commit = local;
+SET log_statement = none;
+SET log_min_duration_statement = -1;
+SET log_min_error_statement = panic;
+\getenv name APP_DATABASE
+\getenv password APP_PASSWORD
+\getenv cluster_password CLUSTER_PASSWORD
+SELECT format('CREATE ROLE %I LOGIN', :'name') WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = :'name') \gexec
+SELECT format('CREATE DATABASE %1$I OWNER %1$I', :'name') WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = :'name') \gexec
+ALTER ROLE :"name" PASSWORD :'password';
+\if :{?cluster_password}
+  ALTER ROLE postgres PASSWORD :'cluster_password';
+\else
+  ALTER ROLE postgres PASSWORD NULL;
+\endif
+SQL
+}
+
+check() {
+  exec pg_isready --host 127.0.0.1
+}
+
+# Writes a base backup with its WAL to stdout, as a tar archive.
+backup() {
+  if [ -n "${CLUSTER_PASSWORD:-}" ]; then
+    # This replica may be a standby that lacks acknowledged writes.
+    export PGHOST="$ICEFIELD_SERVICE" PGPASSWORD="$CLUSTER_PASSWORD" PGTARGETSESSIONATTRS=primary PGCONNECT_TIMEOUT=10
+  fi
+  # The WAL is fetched last. Until then, a temporary slot of the enclosing session keeps it from being recycled.
+  # Keepalives free the slot for the next backup if this machine dies.
+  exec 3>&1
+  result=$(psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --dbname postgres --output /dev/null \
+    --command 'SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10' \
+    --command "SELECT pg_create_physical_replication_slot('icefield_backup', true, true)" \
+    --command '\! pg_basebackup --pgdata=- --format=tar --wal-method=fetch --checkpoint=fast --no-manifest >&3 && echo complete')
+  [ "$result" = complete ]
+}
+
+"$@"

@@ -1,0 +1,91 @@
+# postgres(): a PostgreSQL server, or three with automatic failover.
+
+load("common.star", "data_volume", "declare", "host_of", "literal", "program")
+
+_IMAGE = "docker.io/library/postgres:17-bookworm"
+
+# Patroni has no official image.
+_PATRONI_DOCKERFILE = """FROM %s
+RUN apt-get update && apt-get install -y --no-install-recommends etcd-server openssl patroni python3-etcd && rm -r /var/lib/apt/lists/*
+""" % _IMAGE
+
+_HBA = """local all all trust
+local replication all trust
+host all all all scram-sha-256
+host replication all all scram-sha-256
+"""
+
+def postgres(name, replicas = 1, database = "app", image = None, package = None, size = None, backup = True, settings = {}, **options):
+    """Declares a PostgreSQL service. Returns a struct with `name`, `url`, `host`, `port`, `user`, `password` and `database`.
+
+    Args:
+        name: The service's name.
+        replicas: 1, or 3 for a primary and two standbys on different nodes, with synchronous replication.
+        database: The name of the application's database, and of the role that owns it.
+        image: An image with PostgreSQL 15 or newer, a shell and coreutils; for 3 replicas also Patroni, etcd, Python and OpenSSL 3.
+        package: A Nix package with the same, to run instead of the image.
+        size: The size of each replica's volume.
+        backup: True, False, or a dict with arguments of backup().
+        settings: Parameters of postgresql.conf, like {"shared_buffers": "1GB"}.
+        **options: Arguments of service().
+    """
+    if replicas not in [1, 3]:
+        fail("postgres() needs replicas = 1 or 3, not %r" % replicas)
+    if database in ["", "postgres"] or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
+        fail("invalid database name %r: use a-z, 0-9 and '_', and another name than \"postgres\"" % database)
+    password = secret(name + "-password", generate = True)
+    settings = {"hba_file": "/etc/pg_hba.conf", "unix_socket_directories": "/tmp"} | settings
+    base_backup = dump(["sh", "$FILE_POSTGRES_SH", "backup"], format = "tar")
+    common = dict(
+        replicas = replicas,
+        files = [
+            file("/postgres.sh", content = text_file("postgres.sh")),
+            file("/etc/pg_hba.conf", content = _HBA),
+            # PostgreSQL needs a name for its user, which not every image has under this ID.
+            file("/etc/passwd", content = "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"),
+        ],
+        env = {"PGDATA": "$VOLUME_DATA/pgdata", "PGHOST": "/tmp", "APP_DATABASE": database, "APP_PASSWORD": password},
+        volumes = data_volume(size, backup, dump = base_backup, replicated = replicas > 1),
+        ports = {"sql": 5432},
+        memory = "512MiB",
+        # A "fast" shutdown, which does not wait for clients.
+        stop = signal("INT", to = "main"),
+        stop_grace = "1m",
+    )
+    own = _single(image, package, settings) if replicas == 1 else _replicated(name, image, package, settings, common)
+    declare(name, common | own, options)
+    host = host_of(name)
+    url = format_secret("postgresql://%s:{}@%s:5432/%s" % (database, host, database), password)
+    return struct(name = name, url = url, host = host, port = "5432", user = database, password = password, database = database)
+
+def _single(image, package, settings):
+    flags = [literal("--%s=%s" % setting) for setting in settings.items()]
+    return dict(
+        run = _script(["single"] + flags, image or _IMAGE, package),
+        health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", grace = "5m"),
+    )
+
+def _replicated(name, image, package, settings, common):
+    return dict(
+        run = _script(["member"], image or dockerfile_text(_PATRONI_DOCKERFILE), package),
+        files = common["files"] + [
+            file("/patroni_member.py", content = text_file("patroni_member.py")),
+            file("/settings.json", content = json.encode(settings)),
+        ],
+        env = common["env"] | {
+            "CLUSTER_PASSWORD": secret(name + "-cluster", generate = True),
+            "PATRONICTL_CONFIG_FILE": "/tmp/patroni.json",
+        },
+        ports = common["ports"] | {"status": 8009},
+        memory = "768MiB",
+        spread = [spread("node", max = 1)],
+        # Standbys must stay healthy during a failover: a rollout would replace all unhealthy replicas at once.
+        health = http("/ready", port = "status", timeout = "5s", threshold = 30, grace = "5m"),
+        active = http("/primary", port = "status", interval = "1s", timeout = "5s", threshold = 2),
+        # Patroni needs a few cycles to choose the next synchronous standby.
+        update = rolling(max_unavailable = 1, healthy_for = "10s"),
+    )
+
+def _script(arguments, image, package):
+    # A Nix closure has no /bin/sh, which initdb needs. The script creates it.
+    return program(["sh", "$FILE_POSTGRES_SH"] + arguments, image, package, shm_size = "256MiB", tmpfs = ["/bin"] if package else [])

@@ -1,0 +1,31 @@
+# Starts the SeaweedFS of s3_store(), and creates its bucket.
+# shellcheck shell=sh
+set -eu
+
+# `weed shell` exits with 0 even if its command fails, so this looks at the output. Arguments: a command, and text to expect.
+responds() {
+  case $(echo "$1" | weed shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888 2>&1) in
+    *"$2"*) ;;
+    *) return 1 ;;
+  esac
+}
+
+configure() {
+  # The topology has disks once the volume server has registered.
+  responds volume.list 'hdd(volume:' &&
+    responds 'fs.configure -locationPrefix=/buckets/ -fsync -volumeGrowthCount=1 -apply' '"fsync"' &&
+    { responds s3.bucket.list "$(printf ' %s\t' "$BUCKET")" || responds "s3.bucket.create -name=$BUCKET" 'created bucket'; }
+}
+
+{
+  until configure; do sleep 1; done
+  touch /tmp/ready
+} &
+
+# The official image has a filer.toml that keeps the metadata outside of the volume. One in the working directory takes precedence.
+cd /tmp
+printf '[leveldb2]\nenabled = true\ndir = "%s/filer"\n' "$VOLUME_DATA" >filer.toml
+
+# Only the S3 gateway authenticates its clients, so the other components listen on loopback.
+exec weed -logtostderr server -dir="$VOLUME_DATA" -ip=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=1024 \
+  -volume.max=10000 -volume.preStopSeconds=0 -s3 -s3.ip.bind=0.0.0.0 -s3.port.iceberg=0

@@ -1,0 +1,162 @@
+//! Backup policies of volumes and of the control plane.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{BackupTarget, Name, Schedule, ServiceName, Spec};
+
+/// The schedule, retention and target of backups. It is not part of a unit, so changing it restarts nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct BackupPolicy {
+    /// The times of backups. Defaults to 03:00 UTC every day.
+    pub schedule: Schedule,
+    /// The snapshots to keep.
+    pub keep: Retention,
+    /// The storage for the repository. Defaults to the cluster's target, and without one to another node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<BackupTarget>,
+    /// The times of test restores; `null` turns them off. Defaults to 05:00 UTC every Sunday.
+    pub verify: Option<Schedule>,
+    /// A command whose output is backed up instead of the volume's files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dump: Option<Dump>,
+    /// True if all replicas hold the same data. They then have one repository, and any ready replica is backed up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicated: bool,
+}
+
+impl Default for BackupPolicy {
+    fn default() -> Self {
+        let in_utc = |cron: &str| Schedule { cron: cron.into(), timezone: Schedule::utc() };
+        Self {
+            schedule: in_utc("0 3 * * *"),
+            keep: Retention::DEFAULT,
+            target: None,
+            verify: Some(in_utc("0 5 * * 0")),
+            dump: None,
+            replicated: false,
+        }
+    }
+}
+
+/// The snapshots to keep, as in `restic forget`: a snapshot stays if any rule selects it. Periods without a snapshot do not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Retention {
+    /// The number of most recent snapshots.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub last: u32,
+    /// The number of hours whose last snapshot is kept.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub hourly: u32,
+    /// The number of days whose last snapshot is kept.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub daily: u32,
+    /// The number of weeks whose last snapshot is kept.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub weekly: u32,
+    /// The number of months whose last snapshot is kept.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub monthly: u32,
+    /// The number of years whose last snapshot is kept.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub yearly: u32,
+}
+
+impl Retention {
+    /// The default. With `last`, a manual backup does not replace the same day's earlier one.
+    pub const DEFAULT: Self = Self { last: 3, daily: 7, weekly: 4, monthly: 6, ..Self::NONE };
+    /// No rule at all, which a valid spec never has.
+    pub const NONE: Self = Self { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0 };
+    /// The maximum sum of all rules.
+    pub const MAX_SNAPSHOTS: u64 = 500;
+
+    /// Iterates over the rules that are set, each with the name that follows `--keep-` in restic.
+    pub fn rules(self) -> impl Iterator<Item = (&'static str, u32)> {
+        let counts = [self.last, self.hourly, self.daily, self.weekly, self.monthly, self.yearly];
+        ["last", "hourly", "daily", "weekly", "monthly", "yearly"]
+            .into_iter()
+            .zip(counts)
+            .filter(|(_, count)| *count > 0)
+    }
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
+/// A command that runs in a replica, and writes a consistent copy of its data to stdout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Dump {
+    /// The program and its arguments. Variables are expanded as in the replica's command.
+    pub command: Vec<String>,
+    /// The format of the output, which decides how it is restored.
+    pub format: DumpFormat,
+}
+
+/// The format of a dump.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
+pub enum DumpFormat {
+    /// Bytes that only the application understands.
+    Stream {
+        /// The command that reads the dump on stdin, in a replica that has started with an empty volume.
+        restore: Vec<String>,
+    },
+    /// A tar archive of the volume's files.
+    Tar,
+}
+
+impl Spec {
+    /// Returns the backup policies that a service or job declares, by the key of their volume.
+    pub fn backups_of(&self, name: &ServiceName) -> Option<&BTreeMap<Name, BackupPolicy>> {
+        let of_service = self.services.get(name).map(|service| &service.backups);
+        of_service.or_else(|| self.jobs.get(name).map(|job| &job.backups))
+    }
+
+    /// Iterates over the backup policies of all volumes, each with its service or job and the volume's key. A shared volume is listed
+    /// for each user that declares its policy.
+    pub fn volume_backups(&self) -> impl Iterator<Item = (&ServiceName, &Name, &BackupPolicy)> {
+        let services = self.services.iter().map(|(name, service)| (name, &service.backups));
+        let jobs = self.jobs.iter().map(|(name, job)| (name, &job.backups));
+        services.chain(jobs).flat_map(|(name, backups)| backups.iter().map(move |(key, policy)| (name, key, policy)))
+    }
+
+    /// Iterates over the secrets that backup targets name, each with the service or job whose namespace it is in. That is `None` for the
+    /// cluster's target.
+    pub fn backup_secrets(&self) -> impl Iterator<Item = (Option<&ServiceName>, &Name)> {
+        let of_cluster = self.cluster_backup_target().map(|target| (None, target));
+        let of_volumes =
+            self.volume_backups().filter_map(|(name, _, policy)| Some((Some(name), policy.target.as_ref()?)));
+        let targets = of_cluster.into_iter().chain(of_volumes);
+        targets.flat_map(|(user, target)| target.secret_names().into_iter().map(move |secret| (user, secret)))
+    }
+
+    /// True if the control plane or any volume has a backup policy.
+    pub fn has_backups(&self) -> bool {
+        self.backup.is_some() || self.volume_backups().next().is_some()
+    }
+
+    /// Returns the target of `cluster(backup = …)`. Its secrets have no namespace.
+    pub fn cluster_backup_target(&self) -> Option<&BackupTarget> {
+        self.backup.as_ref()?.target.as_ref()
+    }
+
+    /// Returns the target that applies to a volume: its own, else the cluster's, else any other node.
+    ///
+    /// The secrets of a volume's own target are those of its service's namespace. The cluster's have no namespace.
+    pub fn backup_target<'a>(&'a self, policy: &'a BackupPolicy) -> &'a BackupTarget {
+        static ANY_NODE: BackupTarget = BackupTarget::Node { node: None };
+        policy.target.as_ref().or_else(|| self.cluster_backup_target()).unwrap_or(&ANY_NODE)
+    }
+}
+
+fn is_zero(value: &u32) -> bool {
+    *value == 0
+}

@@ -1,0 +1,44 @@
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Name;
+
+/// The value of an environment variable that contains a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, deny_unknown_fields)]
+pub enum SecretVariable {
+    /// The secret with this name.
+    Plain(Name),
+    /// A secret within text, such as a URL. The text may refer to the replica's variables as `$NAME`.
+    Formatted {
+        /// The text before the secret.
+        prefix: String,
+        /// The secret's name.
+        secret: Name,
+        /// The text after the secret.
+        suffix: String,
+    },
+}
+
+impl SecretVariable {
+    /// Returns the secret's name.
+    pub const fn secret(&self) -> &Name {
+        match self {
+            Self::Plain(secret) | Self::Formatted { secret, .. } => secret,
+        }
+    }
+
+    /// Returns the text before and after the secret.
+    pub fn affixes(&self) -> [&str; 2] {
+        match self {
+            Self::Plain(_) => ["", ""],
+            Self::Formatted { prefix, suffix, .. } => [prefix, suffix],
+        }
+    }
+}
+
+impl From<Name> for SecretVariable {
+    fn from(secret: Name) -> Self {
+        Self::Plain(secret)
+    }
+}

@@ -1,0 +1,353 @@
+//! Backups and restores through the CLI, with real restic and real targets. `tenants/backups.rs` has the attacks.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::PathBuf;
+
+use icefield_lab::require;
+
+use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::{assert_has, text};
+
+const PRELUDE: &str = r#"
+cluster("shop", lease = "5s")
+node("n1", cpu = 2, memory = "1GiB")
+node("n2", cpu = 2, memory = "1GiB")
+def volumes(**policy):
+    return {"data": volume(backup = backup(verify = False, **policy))}
+def database(name, volumes):
+    service(name, run = exec(["sleep", "9999"]), update = rolling(healthy_for = "100ms"), volumes = volumes)
+"#;
+
+struct Shop {
+    cluster: SecureCluster,
+}
+
+impl Shop {
+    fn start() -> Self {
+        require::root();
+        require::program("restic");
+        let mut cluster = SecureCluster::start();
+        cluster.join(&["n1", "n2"]);
+        Self { cluster }
+    }
+
+    #[track_caller]
+    fn ok(&self, command: &str) -> String {
+        self.cluster.environment.ok(command.split(' '))
+    }
+
+    fn apply(&self, declared: &str) {
+        self.cluster.environment.write("icefield.star", &format!("{PRELUDE}{declared}\n"));
+        self.ok("apply --yes");
+    }
+
+    /// Runs a script in the volume of a service, as its user.
+    #[track_caller]
+    fn exec(&self, service: &str, script: &str) -> String {
+        let script = format!("cd $VOLUME_DATA; {script}");
+        self.cluster.environment.ok(["exec", &format!("{service}/0"), "--", "sh", "-ec", &script]).trim().to_owned()
+    }
+
+    fn volume(&self, service: &str) -> PathBuf {
+        self.exec(service, "pwd").into()
+    }
+
+    /// Returns the node of a service, and the other node.
+    fn nodes(&self, service: &str) -> (&'static str, &'static str) {
+        if self.volume(service).starts_with(self.cluster.data("n1")) { ("n1", "n2") } else { ("n2", "n1") }
+    }
+
+    /// Returns the IDs of the snapshots of `db`, newest first.
+    fn snapshots(&self) -> Vec<String> {
+        let list = self.cluster.environment.json(["backup", "list", "db", "--json"]);
+        list["repositories"][0]["snapshots"].as_array().unwrap().iter().map(|own| text(&own["id"]).to_owned()).collect()
+    }
+
+    fn wait_for_cleanup(&self, node: &str) {
+        let incomplete = self.cluster.data(node).join("volumes/.incomplete");
+        wait_for("the deletion of temporary files", || fs::read_dir(&incomplete).unwrap().next().is_none());
+    }
+}
+
+#[test]
+fn a_backup_on_another_node_outlives_the_volumes_node() {
+    let mut shop = Shop::start();
+    shop.apply(r#"database("db", volumes())"#);
+    shop.exec(
+        "db",
+        "mkdir -m 700 base; echo one > base/rows; ln base/rows hard; ln -s /etc soft; truncate -s 32M disk",
+    );
+    File::options().write(true).open(shop.volume("db").join("disk")).unwrap().write_all_at(b"block", 9 << 20).unwrap();
+    let describe = "stat -c '%N %a %h %Y' * base/*; cksum disk base/rows";
+    let before = shop.exec("db", describe);
+    shop.ok("backup create db");
+
+    let (home, other) = shop.nodes("db");
+    let original = shop.volume("db");
+    shop.cluster.kill(home);
+    shop.cluster.until("the node is lost", &["status", "--json"], |status| {
+        status["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "lost")
+    });
+    shop.ok("backup restore db --yes");
+    assert_eq!(shop.nodes("db").0, other);
+    assert_eq!(shop.exec("db", describe), before);
+    shop.exec("db", "echo two >> base/rows");
+    assert!(fs::metadata(shop.volume("db").join("disk")).unwrap().blocks() * 512 < 16 << 20, "the disk is sparse");
+    assert_eq!(fs::read_to_string(original.join("base/rows")).unwrap(), "one\n");
+    assert!(!shop.snapshots().is_empty());
+    assert_has(&shop.ok("backup list"), &["db/0"]);
+    shop.wait_for_cleanup(other);
+}
+
+mod platforms {
+    use std::collections::BTreeMap;
+    use std::net::TcpStream;
+    use std::process::Command;
+
+    use icefield_lab::S3Server;
+
+    use super::*;
+    use crate::common::{kill, output};
+
+    impl Shop {
+        #[track_caller]
+        fn fails(&self, command: &str, reason: &str) {
+            let outcome = self.cluster.environment.run(command.split(' '));
+            assert_ne!(outcome.code, Some(0), "{outcome:#?}");
+            assert_has(&outcome.stderr, &[reason]);
+        }
+
+        fn set_secret(&self, name: &str, value: &str) {
+            self.cluster.environment.write("value", value);
+            self.ok(&format!("secret set {name} --file value"));
+        }
+
+        /// Creates the directory `target`, and declares `db` with backups there.
+        fn apply_with_directory(&self, more: &str) -> PathBuf {
+            let target = self.cluster.environment.path("target");
+            fs::create_dir_all(&target).unwrap();
+            let database = r#"database("db", volumes(target = target, keep = retention(last = 2)))"#;
+            self.apply(&format!("target = directory_target(\"{}\")\n{database}\n{more}", target.display()));
+            target
+        }
+
+        /// Runs plain restic on the repository of `db`.
+        fn restic(&self, arguments: &str) -> String {
+            let script =
+                format!("{}\nrestic --no-cache --no-lock --quiet {arguments}", self.ok("backup credentials db/0"));
+            output(Command::new("sh").args(["-aec", &script])).trim().to_owned()
+        }
+
+        /// Backs up `db`, tests the backup, and restores it on the other node.
+        fn assert_round_trip(&self) {
+            self.exec("db", "echo saved > rows");
+            self.ok("backup create db");
+            self.exec("db", "echo later > rows");
+            self.ok("backup verify db");
+            let (_, other) = self.nodes("db");
+            self.ok(&format!("backup restore db/0 --node {other} --yes"));
+            assert_eq!((self.nodes("db").0, self.exec("db", "cat rows").as_str()), (other, "saved"));
+        }
+
+        /// Waits until an agent runs `restic backup` and that has a lock, and returns its PID.
+        fn running_backup(&self, node: &str) -> u32 {
+            let mut pgrep = Command::new("pgrep");
+            pgrep.args(["--parent", &self.cluster.pid(node).to_string(), "--full", "restic backup"]);
+            let mut pid = None;
+            wait_for("restic", || {
+                pid = String::from_utf8_lossy(&pgrep.output().unwrap().stdout).trim().parse().ok();
+                pid.is_some() && !self.restic("list locks").is_empty()
+            });
+            pid.unwrap()
+        }
+    }
+
+    #[test]
+    fn a_restore_shows_the_age_first_and_fails_unless_the_replica_becomes_healthy() {
+        let shop = Shop::start();
+        shop.apply(
+            r#"service("db", run = exec(["sleep", "9999"]), volumes = volumes(),
+    health = command(["test", "!", "-e", "$VOLUME_DATA/broken"]), liveness = command(["true"]))
+database("cache", {"data": volume()})"#,
+        );
+        assert_has(&shop.ok("status cache"), &["LAST BACKUP", "none", "no backups are declared"]);
+        shop.exec("db", "touch broken");
+        assert_has(&shop.ok("backup create db"), &["db/0 data: saved snapshot"]);
+        shop.exec("db", "rm broken");
+        assert_has(&shop.ok("status db"), &["LAST BACKUP", " ago"]);
+
+        let original = shop.volume("db");
+        let unconfirmed = shop.cluster.environment.run(["backup", "restore", "db"]);
+        assert_has(&unconfirmed.stdout, &[&shop.snapshots()[0][..8], " ago", "will not see later writes"]);
+        assert_eq!((unconfirmed.code, shop.volume("db")), (Some(1), original));
+        shop.fails("backup restore db --yes --timeout 3s", "not in service");
+    }
+
+    #[test]
+    fn s3_backups_are_readable_by_plain_restic_and_leak_no_credentials() {
+        let mut s3 = S3Server::start();
+        let shop = Shop::start();
+        shop.set_secret("id", S3Server::ACCESS_KEY);
+        shop.set_secret("key", S3Server::SECRET_KEY);
+        let target =
+            format!(r#"s3_target("{}/shop", access_key = secret("id"), secret_key = secret("key"))"#, s3.bucket_url());
+        shop.apply(&format!(r#"database("db", volumes(target = {target}))"#));
+        shop.assert_round_trip();
+        assert_eq!(shop.restic("dump latest /data/rows"), "saved");
+
+        shop.set_secret("key", "wrong");
+        shop.fails("backup create db", "access to the target was denied");
+        s3.stop();
+        shop.fails("backup create db", "the target is unreachable");
+        for node in ["n1", "n2"] {
+            let found = Command::new("grep").args(["-rl", S3Server::SECRET_KEY]).arg(shop.cluster.data(node)).output();
+            assert_eq!(String::from_utf8_lossy(&found.unwrap().stdout), "");
+            assert!(!shop.cluster.read_log(node).contains(S3Server::SECRET_KEY));
+        }
+    }
+
+    #[test]
+    fn sftp_backups_go_only_to_the_declared_host() {
+        let mut shop = Shop::start();
+        let root = shop.cluster.environment.path("sftp").display().to_string();
+        fs::create_dir(&root).unwrap();
+        for key in ["host", "user"] {
+            output(
+                Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-C", "", "-f", key]).current_dir(&root),
+            );
+        }
+        let address = shop.cluster.address("sshd");
+        let settings = format!(
+            "ListenAddress {address}\nHostKey {root}/host\nAuthorizedKeysFile {root}/user.pub\nStrictModes no\nPidFile none\n\
+             Subsystem sftp internal-sftp\n"
+        );
+        fs::create_dir_all("/run/sshd").unwrap();
+        let mut sshd = Command::new(require::program("sshd"));
+        sshd.args(["-D", "-e", "-f"]).arg(shop.cluster.environment.write("sshd", &settings));
+        shop.cluster.start_process("sshd", &mut sshd, &BTreeMap::new());
+        wait_for("sshd", || TcpStream::connect(&address).is_ok());
+
+        let (host, port) = address.split_once(':').unwrap();
+        // In a namespace, ssh runs as the user for tenants' requests.
+        let declare = |key: &str| {
+            let key = fs::read_to_string(format!("{root}/{key}.pub")).unwrap();
+            shop.apply(&format!(
+                r#"target = sftp_target("root@{host}:{root}", port = {port}, private_key = secret("ssh"), host_key = {:?})
+database("db", volumes(target = target))
+namespace("team")
+service("db", namespace = "team", run = exec(["sleep", "9999"]), volumes = volumes(target = target))"#,
+                key.trim()
+            ));
+        };
+        shop.ok("secret set ssh --file sftp/user");
+        shop.ok("secret set ssh --file sftp/user --namespace team");
+        declare("user");
+        shop.fails("backup create db", "the target");
+        assert!(!shop.cluster.read_log("sshd").contains("Accepted"));
+        declare("host");
+        shop.assert_round_trip();
+        shop.ok("backup create team/db");
+    }
+
+    #[test]
+    fn any_retained_snapshot_restores_into_another_service_and_damage_loses_nothing() {
+        let shop = Shop::start();
+        let target = shop.apply_with_directory(r#"database("copy", {"data": volume()})"#);
+        for rows in ["one", "two", "six"] {
+            shop.exec("db", &format!("umask 077; echo {rows} > rows; touch -d 2020-01-01 rows"));
+            shop.ok("backup create db");
+        }
+        let snapshots = shop.snapshots();
+        assert_eq!(snapshots.len(), 2);
+        assert_eq!(shop.restic("dump latest /data/rows"), "six");
+        shop.ok(&format!("backup restore copy/0 --from db/0 --snapshot {:.8} --yes", snapshots[1]));
+        assert_eq!(shop.exec("copy", "echo more >> rows; cat rows"), "two\nmore");
+
+        let repository = fs::read_dir(target).unwrap().next().unwrap().unwrap().path();
+        output(Command::new("find").arg(repository.join("data")).args(["-type", "f", "-delete"]));
+        shop.fails("backup verify db", "the repository is damaged");
+        shop.fails("backup restore db --yes", "the repository is damaged");
+        assert_eq!(shop.exec("db", "cat rows"), "six");
+        fs::remove_dir_all(&repository).unwrap();
+        shop.fails("backup create db", "the repository is missing");
+        assert!(!repository.exists());
+    }
+
+    #[test]
+    fn a_job_continues_from_its_restored_volumes() {
+        let shop = Shop::start();
+        let script = "echo >> $VOLUME_DATA/runs; echo >> $VOLUME_LOG/runs; echo lines=$$(cat $VOLUME_DATA/runs $VOLUME_LOG/runs | wc -l)";
+        shop.apply(&format!(
+            r#"job("count", run = exec(["sh", "-c", "{script}"]), volumes = {{key: volume(backup = True) for key in ["data", "log"]}})"#
+        ));
+        shop.ok("backup create count");
+        shop.ok("job run count");
+        assert_eq!(shop.ok("logs count"), "lines=4\n");
+        shop.ok("backup restore count --yes");
+        shop.ok("job run count");
+        assert_eq!(shop.ok("logs count"), "lines=4\n");
+    }
+
+    #[test]
+    fn a_killed_restic_or_agent_leaves_no_snapshot_and_no_process() {
+        let mut shop = Shop::start();
+        shop.apply_with_directory("");
+        shop.ok("backup create db");
+        let before = shop.restic("snapshots --json");
+        let (home, _) = shop.nodes("db");
+        // restic takes hours to read this, and it needs no space.
+        shop.exec("db", "truncate -s 1T endless");
+        std::thread::scope(|scope| {
+            scope.spawn(|| shop.fails("backup create db", "interrupted"));
+            kill(&shop.running_backup(home).into());
+        });
+
+        shop.ok("backup create db --no-wait");
+        let process = PathBuf::from(format!("/proc/{}", shop.running_backup(home)));
+        shop.exec("db", "rm endless");
+        shop.cluster.kill(home);
+        wait_for("the exit of restic", || !process.exists());
+        assert_eq!(shop.restic("snapshots --json"), before);
+        shop.cluster.agent(home, &["s1"], &[]);
+        wait_for("the repeated backup", || shop.restic("snapshots --json") != before);
+        shop.ok("backup verify db");
+        shop.wait_for_cleanup(home);
+    }
+
+    #[test]
+    fn a_restore_stops_before_it_fills_the_disk() {
+        let mut shop = Shop::start();
+        shop.apply_with_directory("");
+        shop.exec("db", "yes | head -c 200M > rows");
+        shop.ok("backup create db");
+        let (home, other) = shop.nodes("db");
+        shop.cluster.terminate(other);
+        let volumes = shop.cluster.data(other).join("volumes");
+        let small_disk = format!("mkdir -p {0}; mount -t tmpfs -o size=300m,mode=711 disk {0}", volumes.display());
+        shop.cluster.agent_after(other, &[], &small_disk);
+        shop.cluster.wait_for_heartbeat(&[other]);
+        shop.fails(&format!("backup restore db/0 --node {other} --yes"), "not enough disk space");
+        assert_eq!(shop.nodes("db").0, home);
+    }
+
+    #[test]
+    fn agents_without_root_back_up_and_restore() {
+        require::root();
+        let mut cluster = SecureCluster::start();
+        let program = cluster.environment.path("icefield").display().to_string();
+        fs::write(&program, "").unwrap();
+        for node in ["n1", "n2"] {
+            let script = format!(
+                r#"install -d -o nobody {0}; chmod 755 {0}/..; mount --bind "$1" {program}; shift
+                set -- setpriv --reuid=nobody --regid=nogroup --clear-groups {program} "$@""#,
+                cluster.data(node).display()
+            );
+            cluster.agent_after(node, &["--join", &cluster.token(&["auth", "join-token", "create"])], &script);
+        }
+        cluster.wait_for_heartbeat(&["n1", "n2"]);
+        let shop = Shop { cluster };
+        shop.apply(r#"database("db", volumes())"#);
+        shop.assert_round_trip();
+    }
+}

@@ -1,0 +1,165 @@
+//! Backups of the control plane, with the real restic. The acceptance suite has the whole drill.
+
+use std::fs;
+use std::process::Command;
+
+use icefield_secrets::RecoveryKey;
+
+use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::{Outcome, assert_has, output};
+
+/// Starts a cluster with a package, and waits for its first backup to the directory `target`.
+fn backed_up_cluster() -> SecureCluster {
+    icefield_lab::require::programs(&["restic", "openssl"]);
+    let cluster = SecureCluster::start();
+    shell(&cluster, "mkdir target site; echo packaged-content > site/index.html");
+    let target = cluster.environment.path("target");
+    let file = format!(
+        "cluster('prod', backup = backup(target = directory_target('{}')))\nnode('n1')\n\
+         service('web', run = exec(['sleep', '1000'], package = directory('site')))",
+        target.display()
+    );
+    let file = cluster.environment.write("icefield.star", &file);
+    cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
+    cluster.until("the first backup", &["status", "--json"], |status| status["cluster_backup"]["latest"].is_object());
+    assert!(has_condition(&cluster, "recovery-key-not-exported"));
+    cluster.environment.ok(["cluster", "recovery-key", cluster.environment.path("recovery.key").to_str().unwrap()]);
+    assert!(!has_condition(&cluster, "recovery-key-not-exported"));
+    cluster
+}
+
+fn shell(cluster: &SecureCluster, script: &str) -> String {
+    output(Command::new("sh").args(["-ec", script]).current_dir(cluster.environment.path("")))
+}
+
+fn has_condition(cluster: &SecureCluster, kind: &str) -> bool {
+    let status = cluster.environment.json(["status", "--json"]);
+    status["conditions"].as_array().into_iter().flatten().any(|condition| condition["kind"] == kind)
+}
+
+/// Restores a standby into the directory of the server `s9`.
+fn restore(cluster: &mut SecureCluster, key: &str) -> Outcome {
+    let address = cluster.address("s9");
+    let paths = [cluster.environment.path("target"), cluster.environment.path(key), cluster.data("s9")];
+    let [target, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
+    cluster.environment.run([
+        "cluster",
+        "restore",
+        target,
+        "--standby",
+        "--key",
+        key,
+        "--name",
+        "s9",
+        "--listen",
+        &address,
+        "--data",
+        data,
+    ])
+}
+
+#[track_caller]
+fn assert_fails(outcome: &Outcome, message: &str) {
+    assert!(outcome.code != Some(0) && outcome.stderr.contains(message), "{outcome:#?}");
+}
+
+#[test]
+fn a_standby_only_reads_the_backups_until_it_is_promoted() {
+    const CHECKSUMS: &str = "find target -type f | sort | xargs sha256sum";
+    let mut cluster = backed_up_cluster();
+    cluster.kill("s1");
+    let before = shell(&cluster, CHECKSUMS);
+    cluster.environment.write("wrong.key", &RecoveryKey::generate().unwrap().reveal());
+    assert_fails(&restore(&mut cluster, "wrong.key"), "wrong key");
+    assert_has(&restore(&mut cluster, "recovery.key").stdout, &["downloaded snapshot", "restored"]);
+    assert_fails(&restore(&mut cluster, "recovery.key"), "already contains server data");
+    shell(&cluster, &format!("grep -r packaged-content {}/packages/nar", cluster.data("s9").display()));
+
+    cluster.server("s9", &[]);
+    let url = cluster.url("s9");
+    wait_for("the login", || {
+        let token = fs::read_to_string(cluster.data("s9").join("admin-token"));
+        token.is_ok_and(|token| cluster.environment.run(["login", &url, "--token", token.trim()]).code == Some(0))
+    });
+    let bundle = |server| fs::read(cluster.data(server).join("bundle.pem")).unwrap();
+    assert_ne!(bundle("s1"), bundle("s9"), "the original's machines would trust the standby");
+    assert!(has_condition(&cluster, "standby"));
+    assert_fails(&cluster.environment.run(["cluster", "backup"]), "does not write to its backups");
+    assert_eq!(shell(&cluster, CHECKSUMS), before);
+
+    cluster.environment.ok(["cluster", "promote", "--yes"]);
+    cluster.until("a backup", &["status", "--json"], |status| status["cluster_backup"]["latest"].is_object());
+    assert_ne!(shell(&cluster, CHECKSUMS), before);
+    assert!(!has_condition(&cluster, "standby") && !has_condition(&cluster, "recovery-key-not-exported"));
+
+    let page = include_str!("../../docs/disaster-recovery.md");
+    let (_, function) = page.split_once("password() {").unwrap();
+    let (function, _) = function.split_once('}').unwrap();
+    let restic =
+        "RESTIC_PASSWORD=$(password control-plane) restic --no-cache --no-lock -r target/control-plane ls latest";
+    assert_has(&shell(&cluster, &format!("password() {{{function}}}\n{restic}")), &["/state", "/packages/"]);
+}
+
+mod platforms {
+    use icefield_lab::S3Server;
+
+    use super::*;
+    use crate::common::secure::get_as;
+    use crate::common::text;
+
+    #[test]
+    fn credentials_reach_neither_other_tenants_nor_nodes_without_a_task() {
+        let s3 = S3Server::start();
+        let mut cluster = SecureCluster::start();
+        cluster.join(&["n1"]);
+        for (name, value) in [("id", S3Server::ACCESS_KEY), ("key", S3Server::SECRET_KEY)] {
+            cluster.environment.write("value", value);
+            cluster.environment.ok(["secret", "set", name, "--file", "value"]);
+        }
+        let file = format!(
+            "target = s3_target('{}', access_key = secret('id'), secret_key = secret('key'))\n\
+             cluster('prod', backup = backup(target = target))\nnode('n1')\nnamespace('shop')\n\
+             service('db', namespace = 'shop', run = exec(['sleep', '1000']), volumes = {{'data': volume(backup = True)}})",
+            s3.bucket_url()
+        );
+        cluster.environment.write("icefield.star", &file);
+        cluster.environment.ok(["apply", "--yes"]);
+        cluster.environment.ok(["backup", "create", "shop/db"]);
+        let list = cluster.environment.json(["backup", "list", "shop/db", "--json"]);
+        let id = text(&list["repositories"][0]["id"]);
+        for (node, expected) in [("n1", 404), ("n2", 403)] {
+            let url = format!("{}/v1/nodes/{node}/backup-credentials/{id}", cluster.url("s1"));
+            assert_eq!(get_as(&cluster.data("n1"), &url).0, expected);
+        }
+
+        // The CLI would already fail to look up the repository's ID.
+        let reveal = |user: &str, role: &[&str]| {
+            let token = cluster.token(&[&["auth", "token", "create", user, "--role"], role].concat());
+            let url = format!("{}/v1/backups/credentials/{id}", cluster.url("s1"));
+            shell(&cluster, &format!("curl -sk --noproxy '*' -X POST -H 'Authorization: Bearer {token}' {url}"))
+        };
+        assert_has(&reveal("ada", &["admin"]), &["password", r#""secrets":{"id""#]);
+        assert_has(&reveal("sam", &["deployer", "--namespace", "shop"]), &["password", r#""secrets":{}"#]);
+        assert_has(&reveal("bob", &["deployer", "--namespace", "bank"]), &["not found"]);
+        assert_has(&reveal("vera", &["viewer"]), &["permission denied"]);
+    }
+
+    #[test]
+    fn a_missing_or_damaged_repository_raises_a_condition() {
+        let mut cluster = backed_up_cluster();
+        shell(&cluster, "mv target/control-plane elsewhere");
+        assert_fails(&cluster.environment.run(["cluster", "backup"]), "does not exist");
+        assert!(has_condition(&cluster, "backup-failed"));
+        shell(&cluster, "test ! -e target/control-plane; mv elsewhere target/control-plane");
+        cluster.environment.ok(["cluster", "backup"]);
+        assert!(!has_condition(&cluster, "backup-failed"));
+        cluster.environment.ok(["cluster", "backup", "--verify"]);
+        assert_has(&cluster.environment.ok(["status"]), &["last backup of the control plane", "test restore passed"]);
+
+        shell(&cluster, "find target/control-plane/data -type f -exec shred --force --exact {} +");
+        assert_fails(&cluster.environment.run(["cluster", "backup", "--verify"]), "damaged");
+        assert!(has_condition(&cluster, "backup-verify-failed"));
+        assert_fails(&restore(&mut cluster, "recovery.key"), "damaged");
+        assert!(!cluster.data("s9").join("server.json").exists());
+    }
+}
