@@ -3,8 +3,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use icefield_spec::Revision;
-
 /// Files and directories that are polled for changes. A directory changes when an entry is added or removed.
 #[derive(Debug)]
 pub struct WatchedFiles {
@@ -23,7 +21,7 @@ const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
 struct FileFingerprint {
     mtime: SystemTime,
     length: u64,
-    content: Revision,
+    content: blake3::Hash,
 }
 
 impl WatchedFiles {
@@ -80,9 +78,10 @@ fn stamp(file: &Path) -> Option<FileFingerprint> {
         Ok(entries) => {
             let mut names: Vec<_> = entries.flatten().map(|entry| entry.file_name().into_encoded_bytes()).collect();
             names.sort_unstable();
-            Revision::of(&names)
+            blake3::hash(&names.join(&0))
         }
-        Err(_) => Revision::of(&fs::read(file).ok()?),
+        // The file may be an image archive of gigabytes.
+        Err(_) => blake3::Hasher::new().update_reader(fs::File::open(file).ok()?).ok()?.finalize(),
     };
     Some(FileFingerprint { mtime, length, content })
 }
