@@ -79,7 +79,8 @@ program("client", "until wget -qO- http://web; do sleep 1; done; exec sleep 9999
     TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
     let (head, _) = FILE.split_once("program(\"web").unwrap();
     cluster.environment.write("icefield.star", &format!("{head}{services}"));
-    cluster.environment.ok(["apply", "--yes", "--no-wait"]);
+    // Until this file extends the lease, an emulated machine may be too slow to keep it.
+    cluster.environment.ok(["apply", "--yes", "--no-wait", "--allow-unplaced"]);
     one.until("the client has its page", |_| cluster.environment.run(["logs", "client"]).stdout.contains("served"));
     assert!(two.shell("cat /sys/class/net/ice-wg/uevent").contains("DEVTYPE=wireguard"));
 }
