@@ -5,7 +5,7 @@ cluster("shop")
 service("db",
     run = exec(["sh", "$FILE_DB_SH"]),
     files = [file("db.sh", content = text_file("db.sh")), file("password", content = secret("db-password"))],
-    volumes = {"data": volume()},
+    volumes = {"data": volume(backup = True)},
     ports = {"sql": dynamic()},
     memory = "256MiB",
     health = tcp("sql"),

@@ -125,6 +125,11 @@ impl Client {
         self.log.lock().acknowledged.clone()
     }
 
+    /// Accepts the loss of the orders that have been acknowledged since `order`, because a backup is restored.
+    pub(crate) fn forget_writes_after(&self, order: u64) {
+        self.log.lock().acknowledged.retain(|acknowledged| *acknowledged <= order);
+    }
+
     /// Returns the acknowledged orders that the database does not have.
     pub(crate) fn lost_writes(&self) -> Result<Vec<u64>, String> {
         // Before the request, which need not see later ones.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::{fs, thread};
 
-use icefield_lab::require;
+use icefield_lab::{S3Server, require};
 
 use crate::status::{Members, Status};
 use crate::watchdog::WEBHOOK_PORT;
@@ -19,6 +19,8 @@ const HOME: &str = "home";
 /// The cluster of docs/high-availability.md with a further node behind NAT, and its operator's laptop.
 pub(crate) struct Fleet {
     pub(crate) network: Rc<Network>,
+    /// The target of all backups, at the laptop's address.
+    pub(crate) s3: S3Server,
     pub(crate) laptop: Machine,
     /// Each is a server, a node and a git endpoint.
     pub(crate) machines: BTreeMap<String, Machine>,
@@ -31,25 +33,48 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Installs a cluster of three servers and the node behind NAT.
     pub(crate) fn install() -> Self {
-        require::programs(&["git", "bwrap", "slirp4netns"]);
+        require::programs(&["git", "bwrap", "restic", "slirp4netns"]);
         let network = Network::new();
         let laptop = Machine::new(&network, "laptop");
         laptop.copy_program();
+        let s3 = laptop.serve_s3();
 
         let home = Machine::behind_nat(&network, HOME);
-        let mut fleet = Self { network, laptop, machines: BTreeMap::new(), home, created: 0 };
+        let mut fleet = Self { network, s3, laptop, machines: BTreeMap::new(), home, created: 0 };
         for role in ["--new-cluster", "--as-server", "--as-server"] {
             let name = fleet.create_machine();
             fleet.install_on(&name, role);
         }
-        let address = fleet.home.address();
-        let router = fleet.home.external_address();
-        fleet.operator().run(&format!(
+        fleet.install_home();
+        fleet.set_secret("s3-id", S3Server::ACCESS_KEY);
+        fleet.set_secret("s3-key", S3Server::SECRET_KEY);
+        fleet.operator().run("icefield cluster recovery-key > recovery.key");
+        fleet.apply();
+        fleet
+    }
+
+    /// Sets a secret of the fleet.
+    pub(crate) fn set_secret(&self, name: &str, value: &str) {
+        self.operator().run(&format!("printf {value} | icefield secret set {name}"));
+    }
+
+    /// Installs the node behind NAT.
+    pub(crate) fn install_home(&self) {
+        let address = self.home.address();
+        let router = self.home.external_address();
+        self.operator().run(&format!(
             "printf 'Host {address}\nHostName {router}\n' > .ssh/config
             icefield install --on ssh://root@{address} --yes"
         ));
-        fleet.apply();
-        fleet
+    }
+
+    /// Destroys all machines, and boots empty ones with the same names at other addresses.
+    pub(crate) fn replace_all_machines(&mut self) {
+        let names: Vec<String> = std::mem::take(&mut self.machines).into_keys().collect();
+        self.home = Machine::behind_nat(&self.network, HOME);
+        for name in names {
+            self.machines.insert(name.clone(), Machine::new(&self.network, &name));
+        }
     }
 
     /// Returns the shell on the laptop, which is logged in as an admin.
@@ -92,7 +117,10 @@ impl Fleet {
     /// Applies a fleet's file that declares the present machines.
     pub(crate) fn apply(&self) {
         let webhook = format!("http://{}:{WEBHOOK_PORT}/", self.laptop.address());
-        let mut file = format!("cluster('acceptance')\ntelemetry(alerts = [webhook('{webhook}')])\n");
+        let bucket = self.s3.bucket_url();
+        let target = format!("s3_target('{bucket}', access_key = secret('s3-id'), secret_key = secret('s3-key'))");
+        let mut file = format!("cluster('acceptance', backup = backup(target = {target}))\n");
+        writeln!(file, "telemetry(alerts = [webhook('{webhook}')])").unwrap();
         for name in self.machines.keys() {
             writeln!(file, "node('{name}', labels = {{'site': 'rack'}})").unwrap();
         }

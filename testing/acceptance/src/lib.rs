@@ -20,12 +20,13 @@ mod client;
 mod fleet;
 mod machine;
 mod operation;
+mod recovery;
 mod scenario;
 mod status;
 mod wait;
 mod watchdog;
 
 pub use machine::{Machine, Network, Shell};
-pub use operation::{Operation, Target};
+pub use operation::{BackupFault, Operation, Target};
 pub use scenario::Scenario;
 pub use wait::wait_for;

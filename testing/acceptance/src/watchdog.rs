@@ -70,6 +70,14 @@ impl Watchdog {
         });
     }
 
+    /// Waits until no alert of these kinds fires.
+    pub(crate) fn wait_for_resolution(&self, kinds: &[&str]) {
+        wait_for("the alerts to be resolved", || {
+            let firing = firing_alerts(self.operator).into_iter().find(|condition| kinds.contains(&&*condition.kind));
+            firing.map_or(Ok(()), |condition| Err(condition.message))
+        });
+    }
+
     /// Waits until an alert of this kind fires.
     pub(crate) fn wait_for_alert(&self, kind: &str) {
         wait_for(&format!("the alert {kind}"), || {

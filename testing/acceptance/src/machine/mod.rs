@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 
-use icefield_lab::{Hosts, require};
+use icefield_lab::{Hosts, S3Server, require};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -65,17 +65,22 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine with this host name, and boots it.
     pub fn new(network: &Rc<Network>, name: &str) -> Self {
+        Self::with_disk(network, name, DISK_SIZE)
+    }
+
+    /// Like [`Self::new`], with a disk of this size, such as `4G`.
+    pub fn with_disk(network: &Rc<Network>, name: &str, disk_size: &str) -> Self {
         let host = network.hosts.borrow_mut().add().unwrap();
-        Self::on_host(network, name, host)
+        Self::on_host(network, name, host, disk_size)
     }
 
     /// Like [`Self::new`], behind a NAT router of its own that forwards only SSH. All such machines have the same address.
     pub fn behind_nat(network: &Rc<Network>, name: &str) -> Self {
         let host = network.hosts.borrow_mut().add_behind_nat().unwrap();
-        Self::on_host(network, name, host)
+        Self::on_host(network, name, host, DISK_SIZE)
     }
 
-    fn on_host(network: &Rc<Network>, name: &str, host: u16) -> Self {
+    fn on_host(network: &Rc<Network>, name: &str, host: u16, disk_size: &str) -> Self {
         let mut machine = Self {
             name: name.to_owned(),
             network: Rc::clone(network),
@@ -85,7 +90,7 @@ impl Machine {
         };
         let mut format = Command::new("sh");
         format.args(["-ec", include_str!("format.sh"), "format.sh"]).arg(machine.disk());
-        stdout_of(format.args([DISK_SIZE, name]).arg(network.ssh_key())).unwrap();
+        stdout_of(format.args([disk_size, name]).arg(network.ssh_key())).unwrap();
         machine.power_on();
         machine
     }
@@ -154,6 +159,11 @@ impl Machine {
     /// Returns the address that other machines see: that of its NAT router, if it has one.
     pub fn external_address(&self) -> Ipv4Addr {
         self.network.hosts.borrow().external_address_of(self.host)
+    }
+
+    /// Starts an S3 server at the machine's address. Its data is not on the machine's disk.
+    pub fn serve_s3(&self) -> S3Server {
+        S3Server::start_in(self.network_namespace(), self.address())
     }
 
     /// Replaces the address by one that no machine has had.

@@ -43,7 +43,7 @@ pub(super) fn restore_drill(fleet: &Fleet) -> Expected {
     let address = format!("{}:7700", spare.address());
     let server = format!("--name spare --listen {address} --data /root/restored");
     shell.run(&format!(
-        "icefield cluster restore backup --key backup.key {server}; systemd-run icefield server {server}"
+        "icefield cluster restore backup --key recovery.key {server}; systemd-run icefield server {server}"
     ));
     let login = format!(
         "icefield auth token recover --server https://{address} --data restored | icefield login https://{address}"
@@ -95,7 +95,7 @@ pub(super) fn restore_servers(fleet: &Fleet) {
     }
     let address = machine.address();
     machine.shell().run(&format!(
-        "icefield cluster restore backup --key backup.key --name {first} --listen {address}:7700 --data /var/lib/icefield/server
+        "icefield cluster restore backup --key recovery.key --name {first} --listen {address}:7700 --data /var/lib/icefield/server
         chown -R icefield-server: /var/lib/icefield/server
         systemctl start icefield-server icefield-git"
     ));
@@ -105,13 +105,13 @@ pub(super) fn restore_servers(fleet: &Fleet) {
     }
 }
 
-/// Makes the files `backup` and `backup.key` on the laptop.
+/// Makes the file `backup` on the laptop. Its key is the `recovery.key` from the installation.
 pub(super) fn back_up(fleet: &Fleet) {
-    fleet.operator().run("rm -f backup backup.key; icefield cluster backup backup --key-out backup.key");
+    fleet.operator().run("rm -f backup; icefield cluster backup backup");
 }
 
 fn copy_backup(fleet: &Fleet, destination: Shell) {
-    for file in ["/root/backup", "/root/backup.key"] {
+    for file in ["/root/backup", "/root/recovery.key"] {
         fs::copy(fleet.operator().host_path(file), destination.host_path(file)).unwrap();
     }
 }

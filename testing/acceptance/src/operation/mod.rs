@@ -1,5 +1,6 @@
 //! To add a command or a fault, add a variant to [`Operation`] and to its list, and a function to one of these modules.
 
+mod backups;
 mod data;
 mod faults;
 mod maintenance;
@@ -9,6 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+pub use self::backups::BackupFault;
 use crate::Scenario;
 use crate::fleet::Fleet;
 
@@ -39,6 +41,12 @@ pub enum Operation {
     RestoreDrill,
     /// Loses the data of all servers, restores a fresh backup, and pushes a release.
     Restore,
+    /// Backs up the database, and tests the backup.
+    BackUpDatabase,
+    /// Backs up the database, cuts its machine's power, and restores it on another. Then the machine returns.
+    RestoreDatabase,
+    /// Makes a backup or a restore fail until an alert reports it.
+    BreakBackups(BackupFault),
     /// Moves the database to another machine.
     MoveDatabase,
     /// Moves the database, and then restores a backup of the cluster from before that.
@@ -91,7 +99,7 @@ pub enum Target {
 }
 
 impl Operation {
-    /// Returns each operation once. The order and the targets follow from `seed`.
+    /// Returns each operation once, except [`Self::BreakBackups`]. The order and the targets follow from `seed`.
     pub fn shuffled(seed: u64) -> Vec<Self> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let replicas = rng.gen_range(2..=5);
@@ -128,6 +136,8 @@ impl Operation {
             Self::SuspendAgent,
             Self::StallLeaderDisk,
             Self::LoseQuorum(target()),
+            Self::BackUpDatabase,
+            Self::RestoreDatabase,
         ];
         all.shuffle(&mut rng);
         all
@@ -148,6 +158,9 @@ impl Operation {
             Self::Upgrade => maintenance::upgrade(&scenario.fleet),
             Self::RestoreDrill => maintenance::restore_drill(&scenario.fleet),
             Self::Restore => maintenance::restore(scenario),
+            Self::BackUpDatabase => backups::back_up(&scenario.fleet),
+            Self::RestoreDatabase => backups::restore_database(scenario, roles.pick(Target::Database)),
+            Self::BreakBackups(fault) => backups::inject(scenario, fault, roles.pick(Target::Database)),
             Self::MoveDatabase => maintenance::move_database(&scenario.fleet, roles.pick(Target::Database)),
             Self::RestoreAfterMove => data::restore_after_move(scenario, roles.pick(Target::Database)),
             Self::RenameVolume => data::rename_volume(scenario),

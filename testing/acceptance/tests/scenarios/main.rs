@@ -2,8 +2,10 @@
 
 mod compose;
 mod conditions;
+mod library;
 mod network;
 mod nixos;
+mod recovery;
 mod vps;
 
 use icefield_acceptance::{Machine, Network, Operation, Scenario, Target, wait_for};
@@ -62,7 +64,33 @@ fn containers_run_inside_a_machine() {
 }
 
 mod platforms {
+    use icefield_acceptance::BackupFault;
+
     use super::*;
+
+    #[test]
+    fn a_database_is_backed_up_under_load_and_outlives_its_machine() {
+        run([
+            Operation::BackUpDatabase,
+            Operation::RestoreDatabase,
+            Operation::MoveDatabase,
+            Operation::BackUpDatabase,
+        ]);
+    }
+
+    #[test]
+    fn failed_backups_and_restores_alert_and_lose_nothing() {
+        let faults = [
+            BackupFault::KilledBackup,
+            BackupFault::KilledRestore,
+            BackupFault::WrongCredentials,
+            BackupFault::WrongKey,
+            BackupFault::DamagedRepository,
+            BackupFault::FullTarget,
+            BackupFault::UnreachableTarget,
+        ];
+        run(faults.map(Operation::BreakBackups).into_iter().chain([Operation::RestoreDatabase]));
+    }
 
     #[test]
     fn a_database_keeps_its_writes_through_operator_errors_and_gray_failures() {

@@ -1,0 +1,261 @@
+//! The modules of docs/library.md on installed machines, with images made of this machine's packages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use icefield_acceptance::{Machine, Network, Shell, wait_for};
+use icefield_lab::{TestImage, require};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// Room for several copies of the image.
+const DISK_SIZE: &str = "6G";
+
+const PRELUDE: &str = r#"
+load("@icefield/postgres.star", "postgres")
+load("@icefield/s3.star", "s3_store")
+load("@icefield/valkey.star", "valkey")
+cluster("c", lease = "10s")
+node("main")
+image = archive("image.tar")
+small = {"wal_keep_size": "64MB"}
+def client(stores, env):
+    names = [store.name for store in stores]
+    service("client", run = exec(["python3", "$FILE_WRITER"]), files = [file("writer", content = text_file("writer.py"))],
+        env = env, uses = names, after = names, volumes = {"data": volume()}, require = {"node": "main"},
+        update = rolling(healthy_for = "1s"))
+"#;
+
+/// The machine `main`, which runs the server, the client and the operator's commands, and further nodes.
+struct LibraryCluster {
+    main: Machine,
+    nodes: BTreeMap<String, Machine>,
+}
+
+impl LibraryCluster {
+    /// Installs the machines, and builds an image with these parts of `image.sh`.
+    fn install(nodes: &[&str], parts: &[&str]) -> Self {
+        require::programs(&["podman", "psql", "restic", "curl", "/usr/lib/python3/dist-packages/psycopg2/__init__.py"]);
+        let network = Network::new();
+        let mut cluster = Self { main: Machine::with_disk(&network, "main", DISK_SIZE), nodes: BTreeMap::new() };
+        let operator = cluster.operator();
+        cluster.main.copy_program();
+        build_image(parts).write_archive(&operator.host_path("/root/image.tar"));
+        fs::write(operator.host_path("/root/writer.py"), include_str!("../../library/writer.py")).unwrap();
+        operator.run("icefield install --new-cluster --yes");
+        for name in nodes {
+            let machine = Machine::with_disk(&network, name, DISK_SIZE);
+            operator.run(&format!("icefield install --on ssh://root@{} --yes", machine.address()));
+            cluster.nodes.insert((*name).to_owned(), machine);
+        }
+        cluster
+    }
+
+    fn operator(&self) -> Shell {
+        self.main.shell()
+    }
+
+    #[track_caller]
+    fn apply(&self, declarations: &str) {
+        let mut file = format!("{PRELUDE}{declarations}\n");
+        for name in self.nodes.keys() {
+            writeln!(file, "node('{name}', labels = {{'role': 'data'}})").unwrap();
+        }
+        fs::write(self.operator().host_path("/root/icefield.star"), file).unwrap();
+        self.operator().run("icefield apply --yes --timeout 290s");
+    }
+
+    /// Runs a script without single quotes in a replica, until it succeeds.
+    #[track_caller]
+    fn exec(&self, replica: &str, script: &str) -> String {
+        wait_for(script, || self.operator().try_run(&format!("icefield exec {replica} -- sh -ec '{script}'")))
+    }
+
+    /// Waits until all replicas of `db` are healthy and one is active. Returns that replica and its node.
+    #[track_caller]
+    fn settled_primary(&self) -> (String, String) {
+        wait_for("a primary and two standbys", || {
+            let status: Value = serde_json::from_str(&self.operator().try_run("icefield status --json")?).unwrap();
+            let db = status["services"].as_array().unwrap().iter().find(|service| service["name"] == "db").unwrap();
+            let is_active =
+                |replica: &&Value| replica["message"].as_str().is_some_and(|text| text.starts_with("active"));
+            let active: Vec<&Value> = db["replicas"].as_array().unwrap().iter().filter(is_active).collect();
+            match active[..] {
+                [primary] if db["healthy"] == 3 => {
+                    Ok((format!("db/{}", primary["index"]), primary["node"].as_str().unwrap().to_owned()))
+                }
+                _ => Err(db.to_string()),
+            }
+        })
+    }
+
+    /// Waits until a new write is acknowledged. Returns all acknowledged writes, each of which is its Unix time in milliseconds.
+    #[track_caller]
+    fn acknowledged(&self) -> BTreeSet<u128> {
+        let start = now();
+        wait_for("an acknowledged write", || {
+            let writes = numbers(&self.exec("client", "cat $VOLUME_DATA/acknowledged"));
+            if writes.last() > Some(&start) { Ok(writes) } else { Err(format!("the last is {:?}", writes.last())) }
+        })
+    }
+
+    /// Asserts that the client's database has the `expected` writes, and returns all that it has.
+    #[track_caller]
+    fn assert_stored(&self, expected: &BTreeSet<u128>) -> BTreeSet<u128> {
+        let stored =
+            numbers(&self.exec("client", r#"/usr/lib/postgresql/*/bin/psql "$DATABASE_URL" -Atc "TABLE writes""#));
+        let lost: Vec<_> = expected.difference(&stored).collect();
+        assert!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
+        stored
+    }
+
+    #[track_caller]
+    fn amcheck(&self, replica: &str) {
+        self.exec(replica, "/usr/lib/postgresql/*/bin/pg_amcheck --install-missing --heapallindexed app");
+    }
+}
+
+impl Drop for LibraryCluster {
+    #[expect(clippy::print_stderr, reason = "a failed test shows the state of its machines")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let script = "set +e; for name in db copy cache files client; do icefield logs $name -n 40; done
+                icefield events -n 40; icefield status; icefield status db; df -h /";
+            let (Ok(output) | Err(output)) = self.operator().try_run(script);
+            eprintln!("{output}");
+        }
+    }
+}
+
+fn build_image(parts: &[&str]) -> TestImage {
+    let directory = TempDir::new().unwrap();
+    let mut script = Command::new("sh");
+    script.args(["-ec", include_str!("../../library/image.sh"), "image.sh"]).args(parts).current_dir(&directory);
+    let output = script.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    TestImage::busybox().layer(output.stdout)
+}
+
+fn numbers(lines: &str) -> BTreeSet<u128> {
+    lines.lines().map(|line| line.parse().unwrap()).collect()
+}
+
+fn now() -> u128 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()
+}
+
+mod platforms {
+    use super::*;
+
+    const REPLICATED: &str = r#"
+db = postgres("db", replicas = 3, image = image, settings = small, require = {"role": "data"}, backup = dict(target = node_target("main")))
+"#;
+    const CLIENT: &str = r#"client([db], {"DATABASE_URL": db.url})"#;
+
+    fn replicated(nodes: &[&str]) -> LibraryCluster {
+        require::programs(&["patroni", "/usr/bin/etcd", "/usr/lib/python3/dist-packages/etcd/__init__.py"]);
+        let cluster = LibraryCluster::install(nodes, &["postgres", "patroni"]);
+        cluster.apply(&format!("{REPLICATED}{CLIENT}"));
+        cluster
+    }
+
+    #[test]
+    #[expect(clippy::print_stderr, reason = "docs/library.md gives this time")]
+    fn postgres_survives_the_destruction_of_its_primary() {
+        let mut cluster = replicated(&["n1", "n2", "n3", "n4"]);
+        let operator = cluster.operator();
+        let (primary, node) = cluster.settled_primary();
+        cluster.acknowledged();
+
+        cluster.nodes.remove(&node).unwrap().power_off();
+        let destroyed = now();
+        let acknowledged = cluster.acknowledged();
+        let outage = now() - destroyed;
+        eprintln!("writes resumed after {outage} ms");
+        cluster.assert_stored(&acknowledged);
+        assert!(outage < 60_000, "writes must resume within a minute");
+
+        operator.run(&format!("icefield node remove {node} --force --yes; icefield volume release {primary} --yes"));
+        cluster.settled_primary();
+
+        // This rollout restarts each member, so the new one must count for the quorum.
+        operator.run("echo rotated | icefield secret set db-password");
+        cluster.apply(&format!("{REPLICATED}{CLIENT}"));
+        cluster.exec("client", "echo $DATABASE_URL | grep :rotated@");
+        cluster.assert_stored(&cluster.acknowledged());
+        cluster.amcheck(&cluster.settled_primary().0);
+    }
+
+    #[test]
+    fn replicated_postgres_is_restored_in_place_and_into_another_service() {
+        let cluster = replicated(&["n1", "n2", "n3"]);
+        let operator = cluster.operator();
+        // Neither Patroni nor etcd obeys other services of the namespace.
+        assert_eq!(cluster.exec("client", "curl -so /dev/null -w %{http_code} -d {} 0.$DB_HOST:8008/restart"), "401");
+        for url in ["http://0.$DB_HOST:2379", "https://0.$DB_HOST:2380", "https://0.$DB_HOST:2381"] {
+            assert_eq!(cluster.exec("client", &format!("curl -sk {url}/version || echo refused")), "refused\n");
+        }
+
+        let before = cluster.acknowledged();
+        operator.run("icefield backup create db/0");
+        let later = cluster.acknowledged().pop_last().unwrap();
+        assert_eq!(operator.run("icefield logs client"), "", "a request has failed");
+
+        operator.run("icefield backup restore db --yes");
+        cluster.amcheck(&cluster.settled_primary().0);
+        cluster.acknowledged();
+        assert!(!cluster.assert_stored(&before).contains(&later));
+
+        let copy = r#"db = postgres("copy", image = image, require = {"role": "data"})"#;
+        cluster.apply(&format!("{REPLICATED}{copy}\n{CLIENT}"));
+        operator.run("icefield backup restore copy --from db/0 --yes");
+        cluster.acknowledged();
+        cluster.assert_stored(&before);
+        cluster.amcheck("copy");
+    }
+
+    #[test]
+    fn single_stores_need_their_passwords_and_are_restored() {
+        require::programs(&["valkey-server", "valkey-cli", "weed"]);
+        let cluster = LibraryCluster::install(&["n1"], &["postgres", "valkey", "weed"]);
+        cluster.apply(
+            r#"
+common = dict(image = image, require = {"role": "data"})
+db = postgres("db", **common)
+cache = valkey("cache", **common)
+files = s3_store("files", **common)
+client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cache.url})"#,
+        );
+        let cache_url = cluster.exec("client", "printf %s $CACHE_URL");
+        let valkey = |arguments: &str| cluster.exec("cache", &format!("unset REDISCLI_AUTH; valkey-cli {arguments}"));
+        let s3 = |arguments: &str| {
+            let login = "--aws-sigv4 aws:amz:$AWS_REGION:s3 -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY";
+            let headers = "-H x-amz-content-sha256:UNSIGNED-PAYLOAD -H content-type:text/plain";
+            cluster.exec("client", &format!("curl -fsS {login} {headers} $AWS_ENDPOINT_URL_S3/data/key {arguments}"))
+        };
+        let write = |value: &str| {
+            valkey(&format!("-e -u {cache_url} set key {value}"));
+            s3(&format!("-X PUT -d {value}"));
+            cluster.acknowledged()
+        };
+
+        let before = write("before");
+        assert!(valkey("get key").starts_with("NOAUTH"));
+        assert_eq!(cluster.exec("client", "curl -so /dev/null -w %{http_code} $AWS_ENDPOINT_URL_S3/data/key"), "403");
+        cluster.exec(
+            "client",
+            "/usr/lib/postgresql/*/bin/psql postgresql://app:wrong@$DB_HOST 2>&1 | grep authentication.failed",
+        );
+
+        cluster.operator().run("for name in db cache files; do icefield backup create $name/0; done");
+        let later = write("later").pop_last().unwrap();
+        cluster.operator().run("for name in db cache files; do icefield backup restore $name --yes; done");
+        assert_eq!(valkey(&format!("-e -u {cache_url} get key")), "before\n");
+        assert_eq!(s3(""), "before");
+        assert!(!cluster.assert_stored(&before).contains(&later));
+        cluster.amcheck("db");
+    }
+}
