@@ -97,37 +97,6 @@ fn autoscaling_respects_bounds_and_manual_overrides() {
 }
 
 #[test]
-fn after_two_days_the_forecast_scales_up_before_the_peak() {
-    require::program("python3");
-    let environment = TestEnvironment::new();
-    let cluster = start(&environment, r#"max = 4, day = "20s""#, "40 if t % 20 >= 14 else 5", 2);
-    for days in [1, 2] {
-        wait_for("another day", || {
-            std::thread::sleep(std::time::Duration::from_millis(500));
-            environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64()
-                >= Some(2 * days)
-        });
-    }
-    wait_for("a forecast", || {
-        std::thread::sleep(std::time::Duration::from_millis(500));
-        events(&environment).contains("the load is forecast to need the extra replicas within")
-    });
-    // Each change of the replica count makes a plan stale, and there is nothing to reserve during a peak.
-    wait_for("room for the next rush", || {
-        let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
-        plan.contains("to reserve: capacity for") && environment.ok(["status"]).contains("reserved: capacity for")
-    });
-    let replay = environment.ok(["service", "replay", "web", "--days", "3"]);
-    assert!(
-        ["fixed", "HPA", "VPA", "predictive", "Icefield", "Proposed: replicas = "]
-            .iter()
-            .all(|text| replay.contains(text)),
-        "{replay}"
-    );
-    cluster.stop();
-}
-
-#[test]
 fn check_rejects_invalid_autoscaling() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
@@ -147,5 +116,40 @@ fn check_rejects_invalid_autoscaling() {
         environment.write("icefield.star", &text);
         let outcome = environment.run(["check"]);
         assert!(outcome.code == Some(1) && outcome.stderr.contains(expected), "{arguments}: {}", outcome.stderr);
+    }
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn after_two_days_the_forecast_scales_up_before_the_peak() {
+        require::program("python3");
+        let environment = TestEnvironment::new();
+        let cluster = start(&environment, r#"max = 4, day = "20s""#, "40 if t % 20 >= 14 else 5", 2);
+        for days in [1, 2] {
+            wait_for("another day", || {
+                std::thread::sleep(std::time::Duration::from_millis(500));
+                environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64()
+                    >= Some(2 * days)
+            });
+        }
+        wait_for("a forecast", || {
+            std::thread::sleep(std::time::Duration::from_millis(500));
+            events(&environment).contains("the load is forecast to need the extra replicas within")
+        });
+        // Each change of the replica count makes a plan stale, and there is nothing to reserve during a peak.
+        wait_for("room for the next rush", || {
+            let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
+            plan.contains("to reserve: capacity for") && environment.ok(["status"]).contains("reserved: capacity for")
+        });
+        let replay = environment.ok(["service", "replay", "web", "--days", "3"]);
+        assert!(
+            ["fixed", "HPA", "VPA", "predictive", "Icefield", "Proposed: replicas = "]
+                .iter()
+                .all(|text| replay.contains(text)),
+            "{replay}"
+        );
+        cluster.stop();
     }
 }

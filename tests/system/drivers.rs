@@ -41,15 +41,19 @@ fn a_closure_conforms() {
     conform_with(node, &format!("nix(nix_file(\"busybox.nix\"), {COMMAND})"));
 }
 
-#[test]
-fn a_closure_in_a_container_conforms_and_stores_no_image() {
-    require::programs(&["podman", "/bin/busybox", "nix"]);
-    let mut node = Node::new(45);
-    node.cluster.environment.use_own_store();
-    node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
-    node.join(&[]);
-    let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
-    conform(&mut node, &Subject { run: &run, memory: 32, reports_exit: true, has_limits: true });
-    let layers = std::fs::read_to_string(node.data().join("containers/podman/storage/overlay-layers/layers.json"));
-    assert!(!layers.unwrap_or_default().contains("id"));
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_closure_in_a_container_conforms_and_stores_no_image() {
+        require::programs(&["podman", "/bin/busybox", "nix"]);
+        let mut node = Node::new(45);
+        node.cluster.environment.use_own_store();
+        node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
+        node.join(&[]);
+        let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
+        conform(&mut node, &Subject { run: &run, memory: 32, reports_exit: true, has_limits: true });
+        let layers = std::fs::read_to_string(node.data().join("containers/podman/storage/overlay-layers/layers.json"));
+        assert!(!layers.unwrap_or_default().contains("id"));
+    }
 }

@@ -49,48 +49,6 @@ fn deploy(cluster: &SecureCluster, number: usize) {
 }
 
 #[test]
-fn all_servers_are_replaced_one_by_one_and_clients_stay_connected() {
-    let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
-    // The node and the user know only the first server.
-    cluster.agent("n1", &["s1"], &["--join", &token]);
-    join(&mut cluster, "s1", "s2", None);
-    join(&mut cluster, "s1", "s3", None);
-    deploy(&cluster, 0);
-    let knows = |cluster: &SecureCluster, server: &str| {
-        let url = cluster.url(server);
-        let known = cluster.data("n1").join("servers.json");
-        wait_for(&format!("the node to know {server}"), || {
-            fs::read_to_string(&known).is_ok_and(|text| text.contains(&url))
-        });
-    };
-    for (number, (old, new, by)) in [("s1", "s4", "s2"), ("s2", "s5", "s3"), ("s3", "s6", "s4")].into_iter().enumerate()
-    {
-        knows(&cluster, by);
-        cluster.kill(old);
-        join(&mut cluster, by, new, Some(old));
-        knows(&cluster, new);
-        deploy(&cluster, 1 + number);
-    }
-    let all = cluster.environment.json(["cluster", "member", "list", "--json"]);
-    assert_eq!(servers(&all).map(|one| one["name"].as_str().unwrap()).collect::<Vec<_>>(), ["s4", "s5", "s6"]);
-
-    // The servers that the agent has learned of survive its restart, although its arguments still name only the first
-    // one. The file with the token that it joined with may be gone.
-    cluster.kill("n1");
-    cluster.agent("n1", &["s1"], &["--join", "@gone"]);
-    deploy(&cluster, 9);
-
-    // A server that was replaced while it was down exits at its next start.
-    cluster.server("s2", &[]);
-    let log = cluster.ended("s2");
-    assert!(log.contains("server s2 was removed from the cluster"), "{log}");
-    cluster.server("s2", &[]);
-    let log = cluster.ended("s2");
-    assert!(log.contains("to join again, it needs an empty data directory"), "it has noted that: {log}");
-}
-
-#[test]
 fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
     /// More notes than the 5,000 log entries after which a snapshot is made.
     const NOTES: usize = 5_200;
@@ -168,4 +126,51 @@ fn a_leader_restarted_at_a_new_address_rejoins() {
     let reported = log.lines().filter(|line| line.contains(&format!("server {other} at"))).count();
     assert_eq!(reported, 1, "{log}");
     assert!(!log.contains('\u{1b}'), "a file has no colours: {log}");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn all_servers_are_replaced_one_by_one_and_clients_stay_connected() {
+        let mut cluster = SecureCluster::start();
+        let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
+        // The node and the user know only the first server.
+        cluster.agent("n1", &["s1"], &["--join", &token]);
+        join(&mut cluster, "s1", "s2", None);
+        join(&mut cluster, "s1", "s3", None);
+        deploy(&cluster, 0);
+        let knows = |cluster: &SecureCluster, server: &str| {
+            let url = cluster.url(server);
+            let known = cluster.data("n1").join("servers.json");
+            wait_for(&format!("the node to know {server}"), || {
+                fs::read_to_string(&known).is_ok_and(|text| text.contains(&url))
+            });
+        };
+        for (number, (old, new, by)) in
+            [("s1", "s4", "s2"), ("s2", "s5", "s3"), ("s3", "s6", "s4")].into_iter().enumerate()
+        {
+            knows(&cluster, by);
+            cluster.kill(old);
+            join(&mut cluster, by, new, Some(old));
+            knows(&cluster, new);
+            deploy(&cluster, 1 + number);
+        }
+        let all = cluster.environment.json(["cluster", "member", "list", "--json"]);
+        assert_eq!(servers(&all).map(|one| one["name"].as_str().unwrap()).collect::<Vec<_>>(), ["s4", "s5", "s6"]);
+
+        // The servers that the agent has learned of survive its restart, although its arguments still name only the first
+        // one. The file with the token that it joined with may be gone.
+        cluster.kill("n1");
+        cluster.agent("n1", &["s1"], &["--join", "@gone"]);
+        deploy(&cluster, 9);
+
+        // A server that was replaced while it was down exits at its next start.
+        cluster.server("s2", &[]);
+        let log = cluster.ended("s2");
+        assert!(log.contains("server s2 was removed from the cluster"), "{log}");
+        cluster.server("s2", &[]);
+        let log = cluster.ended("s2");
+        assert!(log.contains("to join again, it needs an empty data directory"), "it has noted that: {log}");
+    }
 }

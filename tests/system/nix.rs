@@ -141,80 +141,6 @@ fn gc_roots(directory: &Path) -> BTreeSet<std::path::PathBuf> {
 }
 
 #[test]
-fn dev_builds_serves_and_rolls_back() {
-    let shop = Shop::new();
-    // Agents keep old releases only while their disk has room, so the test needs its own.
-    let disk = SmallDisk::mount(&shop.environment.path("home"), "1g");
-    let cluster = DevCluster::start(&shop.environment, &shop.file(), None);
-    let first = cluster.status();
-    assert!(all_healthy(&first));
-    for service in ["api", "web"] {
-        assert_eq!(get(&url(&first, service)), Some(format!("hello from {service}\n")));
-    }
-    assert_eq!(shop.evaluations(), 2, "what was built for the check was not evaluated for the start");
-    let pid = |status: &Value, service: &str| replica(status, service)["pid"].clone();
-    let exe = fs::read(format!("/proc/{}/cmdline", pid(&first, "web"))).unwrap();
-    assert!(String::from_utf8_lossy(&exe).contains("/store/"), "it runs from its closure");
-    let data = Path::new(cluster.running()["data"].as_str().unwrap()).to_owned();
-    let kept = gc_roots(&data.join("nodes"));
-    assert_eq!(kept.len(), 2, "{kept:?}");
-
-    // A change of one service builds and replaces only that service.
-    shop.write("web", 200, "changed");
-    let done = || shop.environment.run(["events", "-n", "60"]).stdout.matches("service web       rollout done").count();
-    let changed = cluster.until("web is replaced", |status| {
-        done() == 2 && all_healthy(status) && get(&url(status, "web")).as_deref() == Some("changed\n")
-    });
-    assert_eq!(shop.evaluations(), 3);
-    assert_eq!(pid(&first, "api"), pid(&changed, "api"));
-    let after = gc_roots(&data.join("nodes"));
-    assert!(
-        after.len() == 3 && kept.iter().all(|one| after.contains(one)),
-        "for a way back without a fetch: {after:?}"
-    );
-
-    // If a service does not build, everything stays as it was.
-    let good = shop.environment.path("web.nix");
-    let text = fs::read_to_string(&good).unwrap();
-    fs::write(&good, text.replace("./web", "./no-such-thing")).unwrap();
-    let log = shop.environment.path("home");
-    cluster.until("dev has said so", |_| {
-        let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
-        let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
-        printed.contains("no-such-thing") && printed.contains("the cluster is unchanged")
-    });
-    assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
-
-    fs::write(&good, text).unwrap();
-
-    // A service that builds but is not healthy is rolled back.
-    shop.write("web", 500, "ill");
-    let evaluated = shop.evaluations();
-    cluster.until("the rollout has failed and gone back", |_| {
-        let events = shop.environment.run(["events", "-n", "60"]).stdout;
-        shop.evaluations() > evaluated && events.contains("rolled back")
-    });
-    let back = cluster.until("web is as it was", |status| {
-        all_healthy(status) && get(&url(status, "web")).as_deref() == Some("changed\n")
-    });
-
-    // Moving a replica needs neither an evaluation nor a build.
-    let evaluated = shop.evaluations();
-    let node = replicas(&back)[0]["node"].as_str().unwrap().to_owned();
-    disk.occupy(880 << 20);
-    shop.environment.ok(["dev", "kill-node", &node]);
-    let moved = cluster.until("all runs on the other node", |status| {
-        all_healthy(status) && replicas(status).iter().all(|replica| replica["node"] != node.as_str())
-    });
-    assert_eq!(shop.evaluations(), evaluated);
-
-    // Under disk pressure, that node keeps only the two releases that run.
-    let survivor = data.join("nodes").join(replicas(&moved)[0]["node"].as_str().unwrap());
-    cluster.until("old releases are collected", |_| gc_roots(&survivor).len() == 2);
-    cluster.stop();
-}
-
-#[test]
 fn node_show_matches_what_the_node_runs() {
     let shop = Shop::new();
     let file = shop.file();
@@ -334,4 +260,83 @@ fn configurations_of_a_flake_become_nodes() {
     assert!(built.contains("\"quiet\":true") && built.contains("10.0.0.1"), "{built}");
     environment.write("infra/web.nix", &web.replace("10.0.0.1", "10.0.0.7"));
     assert_eq!(build()["evaluated"].as_u64(), Some(2), "the whole flake goes in");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn dev_builds_serves_and_rolls_back() {
+        let shop = Shop::new();
+        // Agents keep old releases only while their disk has room, so the test needs its own.
+        let disk = SmallDisk::mount(&shop.environment.path("home"), "1g");
+        let cluster = DevCluster::start(&shop.environment, &shop.file(), None);
+        let first = cluster.status();
+        assert!(all_healthy(&first));
+        for service in ["api", "web"] {
+            assert_eq!(get(&url(&first, service)), Some(format!("hello from {service}\n")));
+        }
+        assert_eq!(shop.evaluations(), 2, "what was built for the check was not evaluated for the start");
+        let pid = |status: &Value, service: &str| replica(status, service)["pid"].clone();
+        let exe = fs::read(format!("/proc/{}/cmdline", pid(&first, "web"))).unwrap();
+        assert!(String::from_utf8_lossy(&exe).contains("/store/"), "it runs from its closure");
+        let data = Path::new(cluster.running()["data"].as_str().unwrap()).to_owned();
+        let kept = gc_roots(&data.join("nodes"));
+        assert_eq!(kept.len(), 2, "{kept:?}");
+
+        // A change of one service builds and replaces only that service.
+        shop.write("web", 200, "changed");
+        let done =
+            || shop.environment.run(["events", "-n", "60"]).stdout.matches("service web       rollout done").count();
+        let changed = cluster.until("web is replaced", |status| {
+            done() == 2 && all_healthy(status) && get(&url(status, "web")).as_deref() == Some("changed\n")
+        });
+        assert_eq!(shop.evaluations(), 3);
+        assert_eq!(pid(&first, "api"), pid(&changed, "api"));
+        let after = gc_roots(&data.join("nodes"));
+        assert!(
+            after.len() == 3 && kept.iter().all(|one| after.contains(one)),
+            "for a way back without a fetch: {after:?}"
+        );
+
+        // If a service does not build, everything stays as it was.
+        let good = shop.environment.path("web.nix");
+        let text = fs::read_to_string(&good).unwrap();
+        fs::write(&good, text.replace("./web", "./no-such-thing")).unwrap();
+        let log = shop.environment.path("home");
+        cluster.until("dev has said so", |_| {
+            let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
+            let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
+            printed.contains("no-such-thing") && printed.contains("the cluster is unchanged")
+        });
+        assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
+
+        fs::write(&good, text).unwrap();
+
+        // A service that builds but is not healthy is rolled back.
+        shop.write("web", 500, "ill");
+        let evaluated = shop.evaluations();
+        cluster.until("the rollout has failed and gone back", |_| {
+            let events = shop.environment.run(["events", "-n", "60"]).stdout;
+            shop.evaluations() > evaluated && events.contains("rolled back")
+        });
+        let back = cluster.until("web is as it was", |status| {
+            all_healthy(status) && get(&url(status, "web")).as_deref() == Some("changed\n")
+        });
+
+        // Moving a replica needs neither an evaluation nor a build.
+        let evaluated = shop.evaluations();
+        let node = replicas(&back)[0]["node"].as_str().unwrap().to_owned();
+        disk.occupy(880 << 20);
+        shop.environment.ok(["dev", "kill-node", &node]);
+        let moved = cluster.until("all runs on the other node", |status| {
+            all_healthy(status) && replicas(status).iter().all(|replica| replica["node"] != node.as_str())
+        });
+        assert_eq!(shop.evaluations(), evaluated);
+
+        // Under disk pressure, that node keeps only the two releases that run.
+        let survivor = data.join("nodes").join(replicas(&moved)[0]["node"].as_str().unwrap());
+        cluster.until("old releases are collected", |_| gc_roots(&survivor).len() == 2);
+        cluster.stop();
+    }
 }

@@ -32,41 +32,6 @@ fn assert_nothing_is_left(environment: &TestEnvironment) {
 }
 
 #[test]
-fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
-    let environment = TestEnvironment::new();
-    let cluster = DevCluster::start(&environment, &example("quantum"), None);
-    let histogram = environment.ok(words("quantum run EXAMPLES/grover.qasm --seed 1 --amplitudes 1"));
-    assert!(
-        histogram.contains(&"█".repeat(40)) && histogram.contains("101    +0.972272 +0.000000i  0.945"),
-        "{histogram}"
-    );
-
-    let refused = |arguments: Vec<String>, parts: &[&str]| {
-        let outcome = environment.run(arguments);
-        assert!(outcome.code == Some(1) && parts.iter().all(|part| outcome.stderr.contains(part)), "{outcome:#?}");
-    };
-    refused(chain(60, 1, ""), &["60 qubits does not fit", "needs 16 EiB", "27 qubits would fit"]);
-    refused(chain(26, 1, "--replicas 1"), &["does not fit on 1 replica", "the circuit fits without --replicas"]);
-    refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
-    let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
-    wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
-    refused(chain(60, 1, ""), &["other runs hold their resources"]);
-    environment.ok(["quantum", "stop", run.trim()]);
-    // This task is too large for a secret, so it travels in the package.
-    environment.write("long.qasm", &format!("qubit q;\n{}", "x q;\n".repeat(10_001)));
-    assert_eq!(environment.json(words("quantum run long.qasm --shots 5 --json"))["results"]["counts"], json!({"1": 5}));
-    environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
-    refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 did not terminate"]);
-    environment.write("outside.qasm", "include \"/etc/passwd\";");
-    refused(
-        words("quantum check outside.qasm"),
-        &["outside.qasm:1: /etc/passwd is not a file in the circuit's directory"],
-    );
-    assert_nothing_is_left(&environment);
-    cluster.stop();
-}
-
-#[test]
 fn a_tenant_runs_a_split_circuit_within_its_quota() {
     let mut cluster = SecureCluster::start();
     let fleet = r#"cluster("lab")
@@ -174,6 +139,44 @@ for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
         });
         assert!(std::process::Command::new("kill").args(["-INT", &long.id().to_string()]).status().unwrap().success());
         assert_eq!(long.wait().unwrap().code(), Some(130));
+        assert_nothing_is_left(&environment);
+        cluster.stop();
+    }
+
+    #[test]
+    fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
+        let environment = TestEnvironment::new();
+        let cluster = DevCluster::start(&environment, &example("quantum"), None);
+        let histogram = environment.ok(words("quantum run EXAMPLES/grover.qasm --seed 1 --amplitudes 1"));
+        assert!(
+            histogram.contains(&"█".repeat(40)) && histogram.contains("101    +0.972272 +0.000000i  0.945"),
+            "{histogram}"
+        );
+
+        let refused = |arguments: Vec<String>, parts: &[&str]| {
+            let outcome = environment.run(arguments);
+            assert!(outcome.code == Some(1) && parts.iter().all(|part| outcome.stderr.contains(part)), "{outcome:#?}");
+        };
+        refused(chain(60, 1, ""), &["60 qubits does not fit", "needs 16 EiB", "27 qubits would fit"]);
+        refused(chain(26, 1, "--replicas 1"), &["does not fit on 1 replica", "the circuit fits without --replicas"]);
+        refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
+        let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
+        wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
+        refused(chain(60, 1, ""), &["other runs hold their resources"]);
+        environment.ok(["quantum", "stop", run.trim()]);
+        // This task is too large for a secret, so it travels in the package.
+        environment.write("long.qasm", &format!("qubit q;\n{}", "x q;\n".repeat(10_001)));
+        assert_eq!(
+            environment.json(words("quantum run long.qasm --shots 5 --json"))["results"]["counts"],
+            json!({"1": 5})
+        );
+        environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
+        refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 did not terminate"]);
+        environment.write("outside.qasm", "include \"/etc/passwd\";");
+        refused(
+            words("quantum check outside.qasm"),
+            &["outside.qasm:1: /etc/passwd is not a file in the circuit's directory"],
+        );
         assert_nothing_is_left(&environment);
         cluster.stop();
     }

@@ -251,25 +251,6 @@ fn a_bad_version_rolls_back_automatically() {
 }
 
 #[test]
-fn undo_rolls_back_to_the_requested_revision() {
-    require::program("python3");
-    let environment = TestEnvironment::new();
-    let cluster = start(&environment, SURGING);
-    let first = cluster.status()["services"][0]["revision"].as_str().unwrap().to_owned();
-    for version in ["v2", "v3"] {
-        assert_eq!(apply(&environment, version, SURGING).code, Some(0));
-    }
-    assert_eq!(answers(&cluster), ["v3"]);
-    let history = environment.json(["rollout", "history", "web", "--json"]);
-    assert_eq!(history["kept"].as_array().unwrap().len(), 2, "{history}");
-    let undone = environment.ok(["rollout", "undo", "web", "--to", &first[..10]]);
-    assert!(undone.contains("web is rolled back"), "{undone}");
-    cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
-    assert_eq!(answers(&cluster), ["v1"]);
-    cluster.stop();
-}
-
-#[test]
 fn a_rollout_continues_after_the_client_detaches() {
     require::program("python3");
     let environment = TestEnvironment::new();
@@ -317,5 +298,24 @@ mod platforms {
             caller.end();
             cluster.stop();
         }
+    }
+
+    #[test]
+    fn undo_rolls_back_to_the_requested_revision() {
+        require::program("python3");
+        let environment = TestEnvironment::new();
+        let cluster = start(&environment, SURGING);
+        let first = cluster.status()["services"][0]["revision"].as_str().unwrap().to_owned();
+        for version in ["v2", "v3"] {
+            assert_eq!(apply(&environment, version, SURGING).code, Some(0));
+        }
+        assert_eq!(answers(&cluster), ["v3"]);
+        let history = environment.json(["rollout", "history", "web", "--json"]);
+        assert_eq!(history["kept"].as_array().unwrap().len(), 2, "{history}");
+        let undone = environment.ok(["rollout", "undo", "web", "--to", &first[..10]]);
+        assert!(undone.contains("web is rolled back"), "{undone}");
+        cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
+        assert_eq!(answers(&cluster), ["v1"]);
+        cluster.stop();
     }
 }

@@ -62,53 +62,6 @@ fn position(text: &str, part: &str) -> usize {
 }
 
 #[test]
-fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
-    require::program("tofu");
-    let cloud = FakeCloud::start(r#"terraform_output("first", machines("web").id)"#);
-    let planned = cloud.run("machine plan");
-    assert!(planned.code == Some(2) && planned.stdout.contains("+ web-1 to web-3: 3 machines"), "{planned:#?}");
-    assert_eq!(cloud.ok("auth join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
-
-    // The cloud has only two, and the cluster does not declare any yet.
-    let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");
-    let partial = cloud.run("machine apply --yes");
-    assert!(
-        partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"),
-        "{partial:#?}"
-    );
-    fs::remove_file(sold_out).unwrap();
-    cloud.cluster.wait_for_heartbeat(&["web-1", "web-2"]);
-    let first = cloud.pid("web-1");
-    cloud.ok("apply --yes");
-    assert!(cloud.ok("machine apply --yes").contains("joined: web-3"));
-    assert_eq!((cloud.run("machine plan").code, cloud.pid("web-1")), (Some(0), first.clone()));
-    assert!(cloud.ok("secret list").contains("first"));
-
-    let rolled = cloud.ok("machine apply --yes -D type=large");
-    let order = [
-        "draining web-1",
-        "web-1 is destroyed",
-        "joined: web-1",
-        "draining web-2",
-        "web-2 is destroyed",
-        "joined: web-2",
-    ];
-    assert!(order.map(|part| position(&rolled, part)).is_sorted(), "{rolled}");
-    assert_ne!(cloud.pid("web-1"), first);
-
-    let shrunk = cloud.ok("machine apply --yes -D type=large -D count=1");
-    assert!(position(&shrunk, "draining web-2, web-3") < position(&shrunk, "is destroyed"), "{shrunk}");
-    cloud.cluster.until("all is on web-1", &["status", "--json"], all_healthy);
-
-    let last = cloud.run("machine apply --yes -D type=large -D count=0");
-    assert!(last.code == Some(1) && last.stderr.contains("cannot drain web-1"), "{last:#?}");
-    let nodes = cloud.cluster.environment.json(["node", "list", "--json"]);
-    assert!(nodes["nodes"][0]["state"] == "ready" && cloud.pid("web-1").is_some(), "{nodes}");
-    cloud.ok("machine apply --yes -D count=0 --force");
-    assert_eq!(cloud.pid("web-1"), None);
-}
-
-#[test]
 fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     require::program("tofu");
     let cloud = FakeCloud::start(
@@ -233,4 +186,55 @@ fn terraform_outlives_a_killed_command_and_holds_its_state() {
     wait_for("the apply to end", || environment.run(["machine", "plan"]).code == Some(0));
     let directory = environment.path("home/infrastructure/shop/terraform/main");
     assert_eq!(output(Command::new(tofu).args(["state", "list"]).current_dir(directory)).trim(), "terraform_data.slow");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
+        require::program("tofu");
+        let cloud = FakeCloud::start(r#"terraform_output("first", machines("web").id)"#);
+        let planned = cloud.run("machine plan");
+        assert!(planned.code == Some(2) && planned.stdout.contains("+ web-1 to web-3: 3 machines"), "{planned:#?}");
+        assert_eq!(cloud.ok("auth join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
+
+        // The cloud has only two, and the cluster does not declare any yet.
+        let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");
+        let partial = cloud.run("machine apply --yes");
+        assert!(
+            partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"),
+            "{partial:#?}"
+        );
+        fs::remove_file(sold_out).unwrap();
+        cloud.cluster.wait_for_heartbeat(&["web-1", "web-2"]);
+        let first = cloud.pid("web-1");
+        cloud.ok("apply --yes");
+        assert!(cloud.ok("machine apply --yes").contains("joined: web-3"));
+        assert_eq!((cloud.run("machine plan").code, cloud.pid("web-1")), (Some(0), first.clone()));
+        assert!(cloud.ok("secret list").contains("first"));
+
+        let rolled = cloud.ok("machine apply --yes -D type=large");
+        let order = [
+            "draining web-1",
+            "web-1 is destroyed",
+            "joined: web-1",
+            "draining web-2",
+            "web-2 is destroyed",
+            "joined: web-2",
+        ];
+        assert!(order.map(|part| position(&rolled, part)).is_sorted(), "{rolled}");
+        assert_ne!(cloud.pid("web-1"), first);
+
+        let shrunk = cloud.ok("machine apply --yes -D type=large -D count=1");
+        assert!(position(&shrunk, "draining web-2, web-3") < position(&shrunk, "is destroyed"), "{shrunk}");
+        cloud.cluster.until("all is on web-1", &["status", "--json"], all_healthy);
+
+        let last = cloud.run("machine apply --yes -D type=large -D count=0");
+        assert!(last.code == Some(1) && last.stderr.contains("cannot drain web-1"), "{last:#?}");
+        let nodes = cloud.cluster.environment.json(["node", "list", "--json"]);
+        assert!(nodes["nodes"][0]["state"] == "ready" && cloud.pid("web-1").is_some(), "{nodes}");
+        cloud.ok("machine apply --yes -D count=0 --force");
+        assert_eq!(cloud.pid("web-1"), None);
+    }
 }

@@ -43,62 +43,6 @@ fn visit(gateway: &Ingress, stop: &AtomicBool) -> std::io::Result<usize> {
 }
 
 #[test]
-fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
-    require::programs(&["curl", "openssl"]);
-    let environment = TestEnvironment::new();
-    let file = declare(&environment, GATEWAY);
-    let cluster = DevCluster::start(&environment, &file, None);
-    let gateway = Ingress::of(&cluster, "public");
-    let apply = |variable: &str| environment.ok(["apply", file.to_str().unwrap(), "--yes", "-D", variable]);
-    let says = |name: &str| gateway.curl("http://a.test/", &[]).body.contains(&format!(r#""name": "{name}""#));
-    wait_for("the services", || says("web") && gateway.curl("http://a.test/socket", &["-I"]).status != 503);
-    let mut websocket = gateway.websocket();
-    let stop = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let visitors = [0; 3].map(|_| scope.spawn(|| visit(&gateway, &stop)));
-        let stopper = StopOnDrop(&stop);
-
-        kill(&service(&cluster.status(), "web")["replicas"][0]["pid"]);
-        cluster.until("it is restarted", |status| {
-            service(status, "web")["replicas"][0]["restarts"] == 1 && all_healthy(status)
-        });
-        assert!(apply("to=api").contains("routes"));
-        wait_for("the new route", || says("api"));
-        apply("says=next");
-        wait_for("the new version", || says("next"));
-
-        let before = gateway.workers();
-        gateway.replace_worker();
-        wait_for("another worker", || gateway.workers().len() == 2);
-        // By now the old one has closed all connections but the WebSocket.
-        std::thread::sleep(Duration::from_secs(4));
-        assert_eq!(talk(&mut websocket, "still here\n", "\n"), "STILL HERE\n");
-        drop(websocket);
-        wait_for("the end of the old worker", || !gateway.workers().contains(&before[0]));
-
-        environment.ok(["dev", "kill-node", "inner"]);
-        cluster.until("its replicas run elsewhere", |status| {
-            let replicas = service(status, "web")["replicas"].as_array().unwrap();
-            replicas.iter().all(|replica| replica["node"] == "edge" && replica["state"] == "healthy")
-        });
-        drop(stopper);
-        assert!(visitors.into_iter().all(|visitor| visitor.join().unwrap().unwrap() > 100));
-    });
-
-    // The sockets stay open without a worker, so a request waits for the next one.
-    let crashed = gateway.workers()[0];
-    kill(&crashed.into());
-    wait_for("its end", || !gateway.workers().contains(&crashed));
-    assert!(says("next"));
-    let hung = gateway.workers()[0];
-    assert!(Command::new("kill").args(["-STOP", &hung.to_string()]).status().unwrap().success());
-    wait_for("the end of a worker that hangs", || !gateway.workers().contains(&hung));
-    assert!(says("next"));
-    assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
-    cluster.stop();
-}
-
-#[test]
 fn requests_stay_in_their_zone_until_its_replica_fails_and_come_back() {
     require::program("python3");
     let environment = TestEnvironment::new();
@@ -115,4 +59,64 @@ gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.te
     wait_for("the ejection", || at_the_edge("/sick-at-the-edge") == 0);
     wait_for("the return", || at_the_edge("/node") == 30);
     cluster.stop();
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
+        require::programs(&["curl", "openssl"]);
+        let environment = TestEnvironment::new();
+        let file = declare(&environment, GATEWAY);
+        let cluster = DevCluster::start(&environment, &file, None);
+        let gateway = Ingress::of(&cluster, "public");
+        let apply = |variable: &str| environment.ok(["apply", file.to_str().unwrap(), "--yes", "-D", variable]);
+        let says = |name: &str| gateway.curl("http://a.test/", &[]).body.contains(&format!(r#""name": "{name}""#));
+        wait_for("the services", || says("web") && gateway.curl("http://a.test/socket", &["-I"]).status != 503);
+        let mut websocket = gateway.websocket();
+        let stop = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let visitors = [0; 3].map(|_| scope.spawn(|| visit(&gateway, &stop)));
+            let stopper = StopOnDrop(&stop);
+
+            kill(&service(&cluster.status(), "web")["replicas"][0]["pid"]);
+            cluster.until("it is restarted", |status| {
+                service(status, "web")["replicas"][0]["restarts"] == 1 && all_healthy(status)
+            });
+            assert!(apply("to=api").contains("routes"));
+            wait_for("the new route", || says("api"));
+            apply("says=next");
+            wait_for("the new version", || says("next"));
+
+            let before = gateway.workers();
+            gateway.replace_worker();
+            wait_for("another worker", || gateway.workers().len() == 2);
+            // By now the old one has closed all connections but the WebSocket.
+            std::thread::sleep(Duration::from_secs(4));
+            assert_eq!(talk(&mut websocket, "still here\n", "\n"), "STILL HERE\n");
+            drop(websocket);
+            wait_for("the end of the old worker", || !gateway.workers().contains(&before[0]));
+
+            environment.ok(["dev", "kill-node", "inner"]);
+            cluster.until("its replicas run elsewhere", |status| {
+                let replicas = service(status, "web")["replicas"].as_array().unwrap();
+                replicas.iter().all(|replica| replica["node"] == "edge" && replica["state"] == "healthy")
+            });
+            drop(stopper);
+            assert!(visitors.into_iter().all(|visitor| visitor.join().unwrap().unwrap() > 100));
+        });
+
+        // The sockets stay open without a worker, so a request waits for the next one.
+        let crashed = gateway.workers()[0];
+        kill(&crashed.into());
+        wait_for("its end", || !gateway.workers().contains(&crashed));
+        assert!(says("next"));
+        let hung = gateway.workers()[0];
+        assert!(Command::new("kill").args(["-STOP", &hung.to_string()]).status().unwrap().success());
+        wait_for("the end of a worker that hangs", || !gateway.workers().contains(&hung));
+        assert!(says("next"));
+        assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
+        cluster.stop();
+    }
 }

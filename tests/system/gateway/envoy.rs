@@ -78,72 +78,6 @@ fn observe(proxy: &Ingress, url: &str, options: &[&str]) -> Value {
     json!([answer.status, head, body])
 }
 
-#[test]
-fn envoy_matches_the_builtin_proxy_and_receives_updates() {
-    require::programs(&["envoy", "curl"]);
-    let environment = TestEnvironment::new();
-    let routes = ROUTES.replace("http = dynamic(), https = dynamic()", "http = 7080, https = 7443");
-    let changing = r#"route(var("host", default = "rate.test"), to = var("to", default = "web")"#;
-    let routes = routes.replace(r#"route("rate.test", to = "web""#, changing);
-    let file = declare(&environment, &routes);
-    let cluster = DevCluster::start(&environment, &file, None);
-    let users = environment.write("users", "anna:one\n");
-    environment.ok(["secret", "set", "staff", "--file", users.to_str().unwrap()]);
-    environment.write("secrets/staff", "anna:{SHA}/gW83NxJKAEngaXxoqd8u1OY4QY=\n");
-    let mut openssl = Command::new("openssl");
-    openssl.args("req -x509 -newkey rsa:2048 -nodes -subj /CN=a.test -keyout - -out -".split(' '));
-    environment.write("secrets/certificate", &String::from_utf8(openssl.output().unwrap().stdout).unwrap());
-    let envoy = |arguments: &[&str]| {
-        let mut envoy = Command::new("envoy");
-        envoy
-            .args(["--concurrency", "1", "--disable-hot-restart", "-l", "warn"])
-            .args(arguments)
-            .current_dir(environment.path(""));
-        envoy
-    };
-
-    let compiled = environment.run(["compile", "--target", "envoy", "--out", "envoy"]);
-    assert!(compiled.code == Some(0) && compiled.stderr.contains("secrets/staff"), "{compiled:#?}");
-    let checked = envoy(&["--mode", "validate", "-c", "envoy/public.json"]).output().unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-
-    // Both have the same ports, at the addresses of two nodes.
-    let own = Ingress::of(&cluster, "public");
-    let inner =
-        cluster.status()["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "inner").unwrap()["address"]
-            .clone();
-    let other = Ingress { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
-    let xds = ["cluster", "xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
-    environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
-    let server = Running(environment.command().args(xds).spawn().unwrap());
-    let mut envoy =
-        envoy(&["--reject-unknown-dynamic-fields", "--file-flush-interval-msec", "100", "-c", "bootstrap.json"]);
-    let _envoy = Running(envoy.stdout(File::create(environment.path("access.log")).unwrap()).spawn().unwrap());
-    for proxy in [&own, &other] {
-        wait_for("the routes", || proxy.curl("http://a.test/admin/", &["-u", "anna:one"]).status == 200);
-        wait_for("the services", || proxy.curl("https://a.test/api/", &["-k"]).status == 200);
-    }
-    let compare = |(url, options): &(&str, &[&str])| {
-        let [own, other] = [&own, &other].map(|proxy| observe(proxy, url, options));
-        (own != other).then(|| {
-            format!("{url} {options:?}\n  icefield {:.700}\n  envoy    {:.700}\n", own.to_string(), other.to_string())
-        })
-    };
-    let differences: String = REQUESTS.iter().filter_map(compare).collect();
-    assert!(differences.is_empty(), "{differences}");
-    assert!((0..20).all(|_| other.curl("http://split.test/", &[]).status == 200));
-    streams(&other);
-
-    // A new route to a new port, and all replicas of a service at other ports.
-    environment.ok(["apply", "--yes", "-D", "says=next", "-D", "host=new.test", "-D", "to=web:http"]);
-    wait_for("the new route", || other.curl("http://new.test/", &[]).body.contains("next"));
-    wait_for("the access log", || {
-        std::fs::read_to_string(environment.path("access.log")).unwrap().contains(r#"path="/x" "#)
-    });
-    drop(server);
-    cluster.stop();
-}
-
 fn streams(envoy: &Ingress) {
     assert_eq!(talk(&mut envoy.websocket(), "hello\n", "\n"), "HELLO\n");
     for host in ["a.test:80:80", "a.test..", "u@a.test", "a%2etest", "a.test,b"] {
@@ -158,4 +92,79 @@ fn streams(envoy: &Ingress) {
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     socket.send_to(b"one", envoy.at("udp-7001")).and_then(|_| socket.recv(&mut packet)).unwrap();
     assert_eq!(&packet, b"ONE");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn envoy_matches_the_builtin_proxy_and_receives_updates() {
+        require::programs(&["envoy", "curl"]);
+        let environment = TestEnvironment::new();
+        let routes = ROUTES.replace("http = dynamic(), https = dynamic()", "http = 7080, https = 7443");
+        let changing = r#"route(var("host", default = "rate.test"), to = var("to", default = "web")"#;
+        let routes = routes.replace(r#"route("rate.test", to = "web""#, changing);
+        let file = declare(&environment, &routes);
+        let cluster = DevCluster::start(&environment, &file, None);
+        let users = environment.write("users", "anna:one\n");
+        environment.ok(["secret", "set", "staff", "--file", users.to_str().unwrap()]);
+        environment.write("secrets/staff", "anna:{SHA}/gW83NxJKAEngaXxoqd8u1OY4QY=\n");
+        let mut openssl = Command::new("openssl");
+        openssl.args("req -x509 -newkey rsa:2048 -nodes -subj /CN=a.test -keyout - -out -".split(' '));
+        environment.write("secrets/certificate", &String::from_utf8(openssl.output().unwrap().stdout).unwrap());
+        let envoy = |arguments: &[&str]| {
+            let mut envoy = Command::new("envoy");
+            envoy
+                .args(["--concurrency", "1", "--disable-hot-restart", "-l", "warn"])
+                .args(arguments)
+                .current_dir(environment.path(""));
+            envoy
+        };
+
+        let compiled = environment.run(["compile", "--target", "envoy", "--out", "envoy"]);
+        assert!(compiled.code == Some(0) && compiled.stderr.contains("secrets/staff"), "{compiled:#?}");
+        let checked = envoy(&["--mode", "validate", "-c", "envoy/public.json"]).output().unwrap();
+        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+
+        // Both have the same ports, at the addresses of two nodes.
+        let own = Ingress::of(&cluster, "public");
+        let inner = cluster.status()["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "inner").unwrap()
+            ["address"]
+            .clone();
+        let other = Ingress { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
+        let xds =
+            ["cluster", "xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
+        environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
+        let server = Running(environment.command().args(xds).spawn().unwrap());
+        let mut envoy =
+            envoy(&["--reject-unknown-dynamic-fields", "--file-flush-interval-msec", "100", "-c", "bootstrap.json"]);
+        let _envoy = Running(envoy.stdout(File::create(environment.path("access.log")).unwrap()).spawn().unwrap());
+        for proxy in [&own, &other] {
+            wait_for("the routes", || proxy.curl("http://a.test/admin/", &["-u", "anna:one"]).status == 200);
+            wait_for("the services", || proxy.curl("https://a.test/api/", &["-k"]).status == 200);
+        }
+        let compare = |(url, options): &(&str, &[&str])| {
+            let [own, other] = [&own, &other].map(|proxy| observe(proxy, url, options));
+            (own != other).then(|| {
+                format!(
+                    "{url} {options:?}\n  icefield {:.700}\n  envoy    {:.700}\n",
+                    own.to_string(),
+                    other.to_string()
+                )
+            })
+        };
+        let differences: String = REQUESTS.iter().filter_map(compare).collect();
+        assert!(differences.is_empty(), "{differences}");
+        assert!((0..20).all(|_| other.curl("http://split.test/", &[]).status == 200));
+        streams(&other);
+
+        // A new route to a new port, and all replicas of a service at other ports.
+        environment.ok(["apply", "--yes", "-D", "says=next", "-D", "host=new.test", "-D", "to=web:http"]);
+        wait_for("the new route", || other.curl("http://new.test/", &[]).body.contains("next"));
+        wait_for("the access log", || {
+            std::fs::read_to_string(environment.path("access.log")).unwrap().contains(r#"path="/x" "#)
+        });
+        drop(server);
+        cluster.stop();
+    }
 }

@@ -8,42 +8,6 @@ use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
 #[test]
-fn malicious_clients_and_upstreams_do_not_affect_others() {
-    require::programs(&["curl", "openssl"]);
-    let environment = TestEnvironment::new();
-    let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
-    route("a.test", to = "web"), route("a.test/admin/*", to = "web", allow = [])])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateway = Ingress::of(&cluster, "public");
-    let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
-    wait_for("the service", is_served);
-    let mut slow = gateway.connect("http");
-    slow.write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\nX-Slow: ").unwrap();
-
-    smuggling(&gateway);
-    let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
-    assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
-    assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
-    // An upstream that upgrades to a protocol other than WebSocket would get requests that bypass routing.
-    assert_eq!(gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status, 502);
-    resets(&gateway);
-    assert!(is_served());
-
-    let crowd: Vec<TcpStream> = (0..300).map(|_| gateway.connect("http")).collect();
-    assert_eq!(gateway.curl("http://a.test/", &[]).status, 0);
-    assert!(is_served(), "one client has crowded out the others");
-    drop(crowd);
-
-    // Slowloris: the client keeps sending, but never completes its headers.
-    let start = std::time::Instant::now();
-    while slow.write_all(b"x").is_ok() {
-        assert!(start.elapsed().as_secs() < 100, "a slow client is served for ever");
-        std::thread::sleep(std::time::Duration::from_secs(1));
-    }
-    cluster.stop();
-}
-
-#[test]
 fn clients_that_fill_the_memory_are_evicted_and_the_others_stay() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
@@ -142,5 +106,48 @@ fn resets(gateway: &Ingress) {
             return;
         }
         assert!(start.elapsed().as_secs() < 30, "a flood of resets is served for ever");
+    }
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn malicious_clients_and_upstreams_do_not_affect_others() {
+        require::programs(&["curl", "openssl"]);
+        let environment = TestEnvironment::new();
+        let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
+    route("a.test", to = "web"), route("a.test/admin/*", to = "web", allow = [])])"#;
+        let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+        let gateway = Ingress::of(&cluster, "public");
+        let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
+        wait_for("the service", is_served);
+        let mut slow = gateway.connect("http");
+        slow.write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\nX-Slow: ").unwrap();
+
+        smuggling(&gateway);
+        let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
+        assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
+        assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
+        // An upstream that upgrades to a protocol other than WebSocket would get requests that bypass routing.
+        assert_eq!(
+            gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status,
+            502
+        );
+        resets(&gateway);
+        assert!(is_served());
+
+        let crowd: Vec<TcpStream> = (0..300).map(|_| gateway.connect("http")).collect();
+        assert_eq!(gateway.curl("http://a.test/", &[]).status, 0);
+        assert!(is_served(), "one client has crowded out the others");
+        drop(crowd);
+
+        // Slowloris: the client keeps sending, but never completes its headers.
+        let start = std::time::Instant::now();
+        while slow.write_all(b"x").is_ok() {
+            assert!(start.elapsed().as_secs() < 100, "a slow client is served for ever");
+            std::thread::sleep(std::time::Duration::from_secs(1));
+        }
+        cluster.stop();
     }
 }

@@ -36,56 +36,65 @@ service("scratch", run = nixos([nix_file("script.nix")], ephemeral = True), upda
     env = {"SCRIPT": "exec sleep 1000", "RELEASE": var("release", default = "1")})
 "#;
 
-#[test]
-fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
-    require::programs(&["nginx", "pg_ctlcluster"]);
-    let node = node(39);
-    node.declare(SHOP);
-    node.run_with(&["secret", "set", "key"], "open sesame");
-    node.apply(&[]);
-    let first = node.healthy("shop");
-    node.shell("shop", "/usr/lib/postgresql/*/bin/psql -U postgres -c \"create table orders as select 'tea'\"");
-    wait_for("the timer's report", || node.page(&first, "").as_deref() == Some("tea\n"));
+mod platforms {
+    use super::*;
 
-    // Its root is not the node's, and it sees only its own closure, which it cannot change.
-    let store = node.cluster.environment.path("store");
-    let in_store = |script: &str| node.shell("shop", &format!("cd {}; {script}", store.display()));
-    assert_ne!(node.shell("shop", "awk '{ print $2 }' /proc/1/uid_map"), "0\n");
-    assert_eq!(in_store("ls | grep -c -e '-debian$' -e '\\.drv$'"), "1\n");
-    assert_eq!(in_store("cd *-debian; mount -o remount,bind,rw .; touch new || echo refused"), "refused\n");
-    assert_eq!(in_store("test -L *-link && ! cat *-link && echo dangling"), "dangling\n");
+    #[test]
+    fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
+        require::programs(&["nginx", "pg_ctlcluster"]);
+        let node = node(39);
+        node.declare(SHOP);
+        node.run_with(&["secret", "set", "key"], "open sesame");
+        node.apply(&[]);
+        let first = node.healthy("shop");
+        node.shell("shop", "/usr/lib/postgresql/*/bin/psql -U postgres -c \"create table orders as select 'tea'\"");
+        wait_for("the timer's report", || node.page(&first, "").as_deref() == Some("tea\n"));
 
-    let overwrite = "f=/run/icefield/files/key; mount -o remount,bind,rw $f; chmod +w $f; (echo > $f) || echo refused";
-    assert_eq!(node.shell("shop", overwrite), "refused\n");
+        // Its root is not the node's, and it sees only its own closure, which it cannot change.
+        let store = node.cluster.environment.path("store");
+        let in_store = |script: &str| node.shell("shop", &format!("cd {}; {script}", store.display()));
+        assert_ne!(node.shell("shop", "awk '{ print $2 }' /proc/1/uid_map"), "0\n");
+        assert_eq!(in_store("ls | grep -c -e '-debian$' -e '\\.drv$'"), "1\n");
+        assert_eq!(in_store("cd *-debian; mount -o remount,bind,rw .; touch new || echo refused"), "refused\n");
+        assert_eq!(in_store("test -L *-link && ! cat *-link && echo dangling"), "dangling\n");
 
-    node.healthy("scratch");
-    // On the node, the paths of these cgroups exceed PATH_MAX.
-    node.shell("scratch", "cd /sys/fs/cgroup; name=$(printf %02020d 1); mkdir $name $name/$name");
-    node.shell("scratch", "touch /var/mark");
-    node.shell("shop", "systemctl stop report.timer report.service; rm /srv/www/index.html");
-    node.ok(&["apply", "--yes", "--impure", "-D", "release=2"]);
-    let second = node.healthy("shop");
-    wait_for("the same data", || node.page(&second, "").as_deref() == Some("tea\n"));
-    assert_has(
-        &node.ok(&["logs", "shop", "--tail", "5000"]),
-        &["received fast shutdown request", "database system is shut down"],
-    );
-    node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
+        let overwrite =
+            "f=/run/icefield/files/key; mount -o remount,bind,rw $f; chmod +w $f; (echo > $f) || echo refused";
+        assert_eq!(node.shell("shop", overwrite), "refused\n");
 
-    node.shell("shop", "systemctl stop nginx");
-    node.shell("scratch", "systemd-run --no-block -u loop -p Restart=always -p 'ExecStartPre=timeout 3 sleep 9' true");
-    node.shell("scratch", "systemd-run -u periodic -p Restart=always -p RestartSec=1h true");
-    let invalid = "echo ExecStart=a/b >/run/systemd/system/bad.service; systemd-run -p Wants=bad.service sleep 1000";
-    node.shell("scratch", invalid);
-    node.says("shop", "port http: ");
-    node.says("scratch", "failed units: bad.service loop.service");
-    node.shell("shop", "systemctl start nginx");
-    node.healthy("shop");
+        node.healthy("scratch");
+        // On the node, the paths of these cgroups exceed PATH_MAX.
+        node.shell("scratch", "cd /sys/fs/cgroup; name=$(printf %02020d 1); mkdir $name $name/$name");
+        node.shell("scratch", "touch /var/mark");
+        node.shell("shop", "systemctl stop report.timer report.service; rm /srv/www/index.html");
+        node.ok(&["apply", "--yes", "--impure", "-D", "release=2"]);
+        let second = node.healthy("shop");
+        wait_for("the same data", || node.page(&second, "").as_deref() == Some("tea\n"));
+        assert_has(
+            &node.ok(&["logs", "shop", "--tail", "5000"]),
+            &["received fast shutdown request", "database system is shut down"],
+        );
+        node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
 
-    node.shell("shop", "systemctl kill --signal=KILL nginx");
-    let failed = node.until("shop", "unhealthy", |replica| replica["state"] == "unhealthy");
-    assert_has(text(&failed["message"]), &["failed units: nginx.service"]);
-    node.declare("");
-    node.apply(&[]);
-    node.wait_for_cleanup();
+        node.shell("shop", "systemctl stop nginx");
+        node.shell(
+            "scratch",
+            "systemd-run --no-block -u loop -p Restart=always -p 'ExecStartPre=timeout 3 sleep 9' true",
+        );
+        node.shell("scratch", "systemd-run -u periodic -p Restart=always -p RestartSec=1h true");
+        let invalid =
+            "echo ExecStart=a/b >/run/systemd/system/bad.service; systemd-run -p Wants=bad.service sleep 1000";
+        node.shell("scratch", invalid);
+        node.says("shop", "port http: ");
+        node.says("scratch", "failed units: bad.service loop.service");
+        node.shell("shop", "systemctl start nginx");
+        node.healthy("shop");
+
+        node.shell("shop", "systemctl kill --signal=KILL nginx");
+        let failed = node.until("shop", "unhealthy", |replica| replica["state"] == "unhealthy");
+        assert_has(text(&failed["message"]), &["failed units: nginx.service"]);
+        node.declare("");
+        node.apply(&[]);
+        node.wait_for_cleanup();
+    }
 }

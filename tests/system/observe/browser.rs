@@ -40,12 +40,6 @@ fn cluster_for_sso() -> SecureCluster {
 }
 
 #[test]
-fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
-    let cluster = cluster_for_sso();
-    run_script("sso.mjs", &cluster.environment, &[&cluster.url("s1")]);
-}
-
-#[test]
 fn users_log_in_get_their_roles_and_are_safe_from_tenant_xss() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
@@ -75,5 +69,11 @@ mod platforms {
         let web = format!("http://{}/", crate::system::gateway::Ingress::of(&cluster, "web").at("http"));
         run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
         cluster.stop();
+    }
+
+    #[test]
+    fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
+        let cluster = cluster_for_sso();
+        run_script("sso.mjs", &cluster.environment, &[&cluster.url("s1")]);
     }
 }

@@ -46,79 +46,6 @@ fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
 }
 
 #[test]
-fn an_slo_at_risk_alerts_by_webhook_mail_and_command() {
-    require::program("python3");
-    let mut cluster = SecureCluster::start();
-    let hook = LogServer::start();
-    let (mail_address, mail) = mail_server();
-    let program = cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n");
-    let piped = cluster.environment.path("piped");
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    cluster.terminate("s1");
-    cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
-    let starlark = format!(
-        r#"cluster("c")
-node("n1", cpu = 2, memory = "1GiB")
-telemetry(interval = "1s", alerts = [
-    webhook("http://{}/hook", headers = {{"Authorization": secret("key")}}),
-    email("ops@example.org", sender = "ice@example.org", server = "smtp://{mail_address}", login = secret("key")),
-    command(["keep", {piped:?}]),
-    command(["touch", {:?}]),
-])
-{}"#,
-        hook.address,
-        cluster.environment.path("forbidden"),
-        busy_service(&cluster.environment, "")
-    );
-    let file = cluster.environment.write("icefield.star", &starlark).display().to_string();
-    wait_for("the server", || cluster.environment.run(["status"]).code == Some(0));
-    assert!(cluster.environment.run(["apply", "--yes", &file]).stderr.contains("icefield secret set key"));
-    cluster.environment.ok([
-        "secret",
-        "set",
-        "key",
-        "--file",
-        cluster.environment.write("key", "anna:hunter2").to_str().unwrap(),
-    ]);
-    cluster.join(&["n1"]);
-    let environment = &cluster.environment;
-    environment.ok(["apply", "--yes", &file]);
-    wait_for("requests", || slos(environment, "web")["requests"].as_f64() > Some(100.0));
-    assert!(hook.accepted().is_empty());
-
-    hook.set(SinkBehavior::Busy);
-    environment.write("errors", "0.5");
-    wait_for("the failure of the webhook", || {
-        environment
-            .ok(["events", "--kind", "alert"])
-            .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
-    });
-    hook.set(SinkBehavior::Healthy);
-    let find = |list: &str| {
-        let is_page =
-            |one: &Value| one["kind"] == "error-budget-burn" && (list == "resolved" || one["severity"] == "page");
-        hook.accepted().into_iter().find(|(_, alert)| alert[list].as_array().unwrap().iter().any(is_page))
-    };
-    wait_for("the page", || find("firing").is_some());
-    let (head, alert) = find("firing").unwrap();
-    assert!(
-        head.contains("authorization: anna:hunter2")
-            && alert["text"].as_str().unwrap().contains("its SLO checkout (99%)"),
-        "{alert}"
-    );
-    wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
-    assert!(mail.lock().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
-    wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
-    assert!(environment.ok(["service", "slo", "web"]).contains("page"));
-
-    environment.write("errors", "0");
-    wait_for("the end of the alert", || find("resolved").is_some());
-    let events = environment.ok(["events"]);
-    assert!(events.contains("is back on track") && events.contains("touch is not an allowed executable"), "{events}");
-    assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
-}
-
-#[test]
 fn a_crash_loop_alerts_without_an_slo_and_a_dead_mans_switch_is_pinged() {
     let environment = TestEnvironment::new();
     let hook = LogServer::start();
@@ -210,4 +137,84 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     collector.set(SinkBehavior::Busy);
     wait_for("the event", || environment.ok(["events"]).contains("cannot export metrics to the collector"));
     cluster.stop();
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn an_slo_at_risk_alerts_by_webhook_mail_and_command() {
+        require::program("python3");
+        let mut cluster = SecureCluster::start();
+        let hook = LogServer::start();
+        let (mail_address, mail) = mail_server();
+        let program = cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n");
+        let piped = cluster.environment.path("piped");
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        cluster.terminate("s1");
+        cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
+        let starlark = format!(
+            r#"cluster("c")
+node("n1", cpu = 2, memory = "1GiB")
+telemetry(interval = "1s", alerts = [
+    webhook("http://{}/hook", headers = {{"Authorization": secret("key")}}),
+    email("ops@example.org", sender = "ice@example.org", server = "smtp://{mail_address}", login = secret("key")),
+    command(["keep", {piped:?}]),
+    command(["touch", {:?}]),
+])
+{}"#,
+            hook.address,
+            cluster.environment.path("forbidden"),
+            busy_service(&cluster.environment, "")
+        );
+        let file = cluster.environment.write("icefield.star", &starlark).display().to_string();
+        wait_for("the server", || cluster.environment.run(["status"]).code == Some(0));
+        assert!(cluster.environment.run(["apply", "--yes", &file]).stderr.contains("icefield secret set key"));
+        cluster.environment.ok([
+            "secret",
+            "set",
+            "key",
+            "--file",
+            cluster.environment.write("key", "anna:hunter2").to_str().unwrap(),
+        ]);
+        cluster.join(&["n1"]);
+        let environment = &cluster.environment;
+        environment.ok(["apply", "--yes", &file]);
+        wait_for("requests", || slos(environment, "web")["requests"].as_f64() > Some(100.0));
+        assert!(hook.accepted().is_empty());
+
+        hook.set(SinkBehavior::Busy);
+        environment.write("errors", "0.5");
+        wait_for("the failure of the webhook", || {
+            environment
+                .ok(["events", "--kind", "alert"])
+                .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
+        });
+        hook.set(SinkBehavior::Healthy);
+        let find = |list: &str| {
+            let is_page =
+                |one: &Value| one["kind"] == "error-budget-burn" && (list == "resolved" || one["severity"] == "page");
+            hook.accepted().into_iter().find(|(_, alert)| alert[list].as_array().unwrap().iter().any(is_page))
+        };
+        wait_for("the page", || find("firing").is_some());
+        let (head, alert) = find("firing").unwrap();
+        assert!(
+            head.contains("authorization: anna:hunter2")
+                && alert["text"].as_str().unwrap().contains("its SLO checkout (99%)"),
+            "{alert}"
+        );
+        wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
+        assert!(mail.lock().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
+        wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
+        assert!(environment.ok(["service", "slo", "web"]).contains("page"));
+
+        environment.write("errors", "0");
+        wait_for("the end of the alert", || find("resolved").is_some());
+        let events = environment.ok(["events"]);
+        assert!(
+            events.contains("is back on track") && events.contains("touch is not an allowed executable"),
+            "{events}"
+        );
+        assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
+    }
 }

@@ -230,23 +230,27 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
     cluster.stop();
 }
 
-#[test]
-fn the_digest_of_an_image_is_proposed_for_review() {
-    require::programs(&["podman", "/bin/busybox"]);
-    let registry = TestRegistry::start();
-    let digest = registry.push("library/busybox", "1.37", &TestImage::busybox());
-    let mut environment = TestEnvironment::new();
-    environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
-    let mut anna = Pusher::new(&environment, "anna");
-    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
-    let forge = Forge::start(&anna);
-    anna.commit(&[(
-        "icefield.star",
-        "service(\"idle\", run = container(\"busybox:1.37\", [\"sleep\", \"1000\"], init = True))\n",
-    )]);
-    let following = GitOpsFixture::begin(&cluster, &forge.url, &["-s", "shop", "--review", "pins"]);
-    assert_has(&anna.ok(&["show", "pins:icefield.star"]), &[&format!("container(\"busybox:1.37@{digest}\", ")]);
-    anna.ok(&["merge", "-q", "--ff-only", "pins"]);
-    assert_eq!(following.round("in-sync"), "[]");
-    cluster.stop();
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn the_digest_of_an_image_is_proposed_for_review() {
+        require::programs(&["podman", "/bin/busybox"]);
+        let registry = TestRegistry::start();
+        let digest = registry.push("library/busybox", "1.37", &TestImage::busybox());
+        let mut environment = TestEnvironment::new();
+        environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
+        let mut anna = Pusher::new(&environment, "anna");
+        let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+        let forge = Forge::start(&anna);
+        anna.commit(&[(
+            "icefield.star",
+            "service(\"idle\", run = container(\"busybox:1.37\", [\"sleep\", \"1000\"], init = True))\n",
+        )]);
+        let following = GitOpsFixture::begin(&cluster, &forge.url, &["-s", "shop", "--review", "pins"]);
+        assert_has(&anna.ok(&["show", "pins:icefield.star"]), &[&format!("container(\"busybox:1.37@{digest}\", ")]);
+        anna.ok(&["merge", "-q", "--ff-only", "pins"]);
+        assert_eq!(following.round("in-sync"), "[]");
+        cluster.stop();
+    }
 }

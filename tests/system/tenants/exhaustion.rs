@@ -79,24 +79,6 @@ fn packages_have_a_quota() {
 }
 
 #[test]
-fn a_noisy_team_pushes_out_only_its_own_events() {
-    let fleet = Fleet::start("");
-    fleet.apply("bank", r#"program("db")"#);
-    let mut flood = Command::new("curl");
-    flood.env("no_proxy", "*").arg("--silent");
-    let url = fleet.cluster.url("s1") + "/v1/secrets";
-    // Any four digits are valid base64.
-    for value in 1_000..2_050 {
-        let secret = json!({"name": "key", "namespace": "shop", "value": value.to_string()}).to_string();
-        flood.args(["--insecure", "--oauth2-bearer", &fleet.tokens["shop"], "--json", &secret, &url, "--next"]);
-    }
-    assert!(flood.args(["--insecure", &url]).output().unwrap().status.success());
-    let own = fleet.ok("shop", &["events", "-n", "2000"]).matches("set: version").count();
-    assert!((900..=1_000).contains(&own), "{own} events");
-    assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
-}
-
-#[test]
 fn an_environment_does_not_become_a_team_without_a_quota() {
     let fleet = Fleet::start(r#"namespace("shop", replicas = 1)"#);
     fleet.submit(r#"program("web")"#);
@@ -177,4 +159,26 @@ fn secrets_cannot_fill_the_shared_tmpfs() {
     fleet.until_status_has("shop", "a sixteenth of its memory");
     fleet.submit(r#"program("env", env = {"V%d" % n: secret("key") for n in range(1000)})"#);
     fleet.until_status_has("shop", "the replica's secret variables exceed");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_noisy_team_pushes_out_only_its_own_events() {
+        let fleet = Fleet::start("");
+        fleet.apply("bank", r#"program("db")"#);
+        let mut flood = Command::new("curl");
+        flood.env("no_proxy", "*").arg("--silent");
+        let url = fleet.cluster.url("s1") + "/v1/secrets";
+        // Any four digits are valid base64.
+        for value in 1_000..2_050 {
+            let secret = json!({"name": "key", "namespace": "shop", "value": value.to_string()}).to_string();
+            flood.args(["--insecure", "--oauth2-bearer", &fleet.tokens["shop"], "--json", &secret, &url, "--next"]);
+        }
+        assert!(flood.args(["--insecure", &url]).output().unwrap().status.success());
+        let own = fleet.ok("shop", &["events", "-n", "2000"]).matches("set: version").count();
+        assert!((900..=1_000).contains(&own), "{own} events");
+        assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
+    }
 }

@@ -165,11 +165,6 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
     assert!(!["s1", "n1"].iter().any(|name| fleet.cluster.read_log(name).contains("panicked")), "seed {seed}");
 }
 
-#[test]
-fn mutated_specs_do_not_affect_other_tenants() {
-    fuzz(1, |requests| requests < 40);
-}
-
 mod platforms {
     use super::*;
 
@@ -178,5 +173,10 @@ mod platforms {
         let mut start = None;
         let seed = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         fuzz(seed, |_| start.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(600));
+    }
+
+    #[test]
+    fn mutated_specs_do_not_affect_other_tenants() {
+        fuzz(1, |requests| requests < 40);
     }
 }

@@ -52,60 +52,6 @@ fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) 
 }
 
 #[test]
-fn a_service_runs_only_on_nodes_with_an_accurate_clock() {
-    require::program("chronyd");
-    let mut cluster = SecureCluster::start();
-    let (first, faults) = rough_server();
-    let (second, _) = rough_server();
-    let late = TimeServer::start(ServerFaults { ahead: 3.0, ..faults });
-    let [one, two] = [(); 2].map(|()| Chrony::free_address());
-    let chrony = Chrony::start(one, &first.line(), &[]);
-    let behind = Chrony::start(two, &late.line(), &[]);
-    cluster.terminate("s1");
-    cluster.server("s1", &["--chrony", &one.to_string()]);
-    cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
-    join(&mut cluster, "n1", one);
-    join(&mut cluster, "n2", two);
-    until_listed(&cluster.environment, "n1", &["synchronised", " 100ms"]);
-    until_listed(&cluster.environment, "n2", &["synchronised", " 5s"]);
-    assert_eq!(std::fs::metadata(cluster.environment.path("n1/shm0")).unwrap().len(), 80);
-
-    let service =
-        r#"service("stamp", run = exec(["sleep", "600"]), require = {"clock": at_most("500ms")}, drain = "0s")"#;
-    cluster.environment.write("icefield.star", &format!("{TWO_NODES}{service}"));
-    cluster.environment.ok(["apply", "--yes"]);
-    let until_on = |cluster: &SecureCluster, node: Value| {
-        cluster.until(&format!("it is on {node}"), &["status", "--json"], |status| replicas(status)[0]["node"] == node)
-    };
-    let pid = replicas(&until_on(&cluster, "n1".into()))[0]["pid"].clone();
-
-    // Neither a new agent nor a new chrony is a reason to move.
-    cluster.terminate("n1");
-    cluster.agent("n1", &["s1"], &["--chrony", &one.to_string(), "--clockbound", "/dev/null/shm0"]);
-    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("cannot publish the clock error bound"));
-    drop(chrony);
-    until_listed(&cluster.environment, "n1", &["no chrony", " 100ms"]);
-    // A node has this file from chrony's last run. Without it, the first bound would grow by a second in each second.
-    let drift = cluster.environment.write("drift", "0.0 100.0\n");
-    let _chrony = Chrony::start(one, &format!("driftfile {}\n{}", drift.display(), first.line()), &[]);
-    until_listed(&cluster.environment, "n1", &[" synchronised"]);
-    assert_eq!(replicas(&until_on(&cluster, "n1".into()))[0]["pid"], pid);
-
-    first.set(ServerFaults { dispersion: 0.7, ..faults });
-    let waiting = until_on(&cluster, Value::Null);
-    assert!(replicas(&waiting)[0]["message"].as_str().unwrap().contains("a clock within 500ms"), "{waiting:#}");
-    drop(behind);
-    let _disagreeing = Chrony::start(two, &(second.line() + &late.line()), &[]);
-    until_listed(&cluster.environment, "n2", &["sources disagree"]);
-    late.set(faults);
-    until_on(&cluster, "n2".into());
-
-    let events = cluster.environment.ok(["events"]);
-    let left = events.lines().find(|line| line.contains("n1 no longer has a clock within 500ms"));
-    assert!(left.is_some_and(|line| line.contains("(±")), "{events}");
-}
-
-#[test]
 fn logs_and_deadlines_report_clock_uncertainty() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
@@ -172,4 +118,65 @@ fn a_server_whose_clock_was_weeks_ahead_works_again_once_it_is_corrected() {
     cluster.until("the schedule follows the clock", &["status", "--json"], |status| {
         status["jobs"][0]["next"].as_u64().is_some_and(|next| next / 1_000 < soon)
     });
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_service_runs_only_on_nodes_with_an_accurate_clock() {
+        require::program("chronyd");
+        let mut cluster = SecureCluster::start();
+        let (first, faults) = rough_server();
+        let (second, _) = rough_server();
+        let late = TimeServer::start(ServerFaults { ahead: 3.0, ..faults });
+        let [one, two] = [(); 2].map(|()| Chrony::free_address());
+        let chrony = Chrony::start(one, &first.line(), &[]);
+        let behind = Chrony::start(two, &late.line(), &[]);
+        cluster.terminate("s1");
+        cluster.server("s1", &["--chrony", &one.to_string()]);
+        cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
+        join(&mut cluster, "n1", one);
+        join(&mut cluster, "n2", two);
+        until_listed(&cluster.environment, "n1", &["synchronised", " 100ms"]);
+        until_listed(&cluster.environment, "n2", &["synchronised", " 5s"]);
+        assert_eq!(std::fs::metadata(cluster.environment.path("n1/shm0")).unwrap().len(), 80);
+
+        let service =
+            r#"service("stamp", run = exec(["sleep", "600"]), require = {"clock": at_most("500ms")}, drain = "0s")"#;
+        cluster.environment.write("icefield.star", &format!("{TWO_NODES}{service}"));
+        cluster.environment.ok(["apply", "--yes"]);
+        let until_on = |cluster: &SecureCluster, node: Value| {
+            cluster
+                .until(&format!("it is on {node}"), &["status", "--json"], |status| replicas(status)[0]["node"] == node)
+        };
+        let pid = replicas(&until_on(&cluster, "n1".into()))[0]["pid"].clone();
+
+        // Neither a new agent nor a new chrony is a reason to move.
+        cluster.terminate("n1");
+        cluster.agent("n1", &["s1"], &["--chrony", &one.to_string(), "--clockbound", "/dev/null/shm0"]);
+        wait_for("the new agent's first bound", || {
+            cluster.read_log("n1").contains("cannot publish the clock error bound")
+        });
+        drop(chrony);
+        until_listed(&cluster.environment, "n1", &["no chrony", " 100ms"]);
+        // A node has this file from chrony's last run. Without it, the first bound would grow by a second in each second.
+        let drift = cluster.environment.write("drift", "0.0 100.0\n");
+        let _chrony = Chrony::start(one, &format!("driftfile {}\n{}", drift.display(), first.line()), &[]);
+        until_listed(&cluster.environment, "n1", &[" synchronised"]);
+        assert_eq!(replicas(&until_on(&cluster, "n1".into()))[0]["pid"], pid);
+
+        first.set(ServerFaults { dispersion: 0.7, ..faults });
+        let waiting = until_on(&cluster, Value::Null);
+        assert!(replicas(&waiting)[0]["message"].as_str().unwrap().contains("a clock within 500ms"), "{waiting:#}");
+        drop(behind);
+        let _disagreeing = Chrony::start(two, &(second.line() + &late.line()), &[]);
+        until_listed(&cluster.environment, "n2", &["sources disagree"]);
+        late.set(faults);
+        until_on(&cluster, "n2".into());
+
+        let events = cluster.environment.ok(["events"]);
+        let left = events.lines().find(|line| line.contains("n1 no longer has a clock within 500ms"));
+        assert!(left.is_some_and(|line| line.contains("(±")), "{events}");
+    }
 }

@@ -32,30 +32,6 @@ fn beside<'a>(command: &'a mut Command, chrony: &Chrony) -> &'a mut Command {
     command.args(["nsenter", "--ipc", "--target", &chrony.pid().to_string()]).stdout(Stdio::null())
 }
 
-#[test]
-fn the_agent_reads_an_old_receiver_and_reports_its_conditions() {
-    require::program("chronyd");
-    let mut environment = TestEnvironment::new();
-    let receiver = OldReceiver::start();
-    let base = format!("base(\"antenna\", unmanaged = True, time = gps({:?}, gpsd = False))", receiver.device);
-    environment.write(
-        "icefield.star",
-        &format!("cluster(\"c\")\n{base}\nnode(\"roof\", base = \"antenna\", cpu = 1, memory = \"1GiB\")"),
-    );
-    let socket = environment.path("chrony.sock").display().to_string();
-    let config = compile(&environment, "roof").replace("/run/chrony/icefield.sock", &socket);
-    let chrony = Chrony::start(Chrony::free_address(), &config, &[]);
-    environment.set("ICEFIELD_CHRONY_SOCKET", socket);
-    let (environment, cluster) = start(&mut environment, &chrony);
-    until_listed(environment, "roof", &["unsynchronised", "has no fix"]);
-    receiver.set_fix(true);
-    // Without the correction of the week, it would be nearly twenty years off.
-    until_listed(environment, "roof", &[" synchronised", "NMEA", " 500ms"]);
-    drop(receiver);
-    until_listed(environment, "roof", &["/dev/pts/", " 500ms"]);
-    cluster.stop();
-}
-
 /// Follows docs/time.md.
 #[test]
 fn the_receiver_of_the_example_is_played_by_gpsfake() {
@@ -119,4 +95,32 @@ node("cellar", base = "floor", cpu = 1, memory = "1GiB")
     until_listed(environment, "cellar", &[" synchronised", "PTP", " 50ms"]);
     drop(daemons);
     cluster.stop();
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn the_agent_reads_an_old_receiver_and_reports_its_conditions() {
+        require::program("chronyd");
+        let mut environment = TestEnvironment::new();
+        let receiver = OldReceiver::start();
+        let base = format!("base(\"antenna\", unmanaged = True, time = gps({:?}, gpsd = False))", receiver.device);
+        environment.write(
+            "icefield.star",
+            &format!("cluster(\"c\")\n{base}\nnode(\"roof\", base = \"antenna\", cpu = 1, memory = \"1GiB\")"),
+        );
+        let socket = environment.path("chrony.sock").display().to_string();
+        let config = compile(&environment, "roof").replace("/run/chrony/icefield.sock", &socket);
+        let chrony = Chrony::start(Chrony::free_address(), &config, &[]);
+        environment.set("ICEFIELD_CHRONY_SOCKET", socket);
+        let (environment, cluster) = start(&mut environment, &chrony);
+        until_listed(environment, "roof", &["unsynchronised", "has no fix"]);
+        receiver.set_fix(true);
+        // Without the correction of the week, it would be nearly twenty years off.
+        until_listed(environment, "roof", &[" synchronised", "NMEA", " 500ms"]);
+        drop(receiver);
+        until_listed(environment, "roof", &["/dev/pts/", " 500ms"]);
+        cluster.stop();
+    }
 }
