@@ -198,7 +198,8 @@ impl<'a> Project<'a> {
         for port in service_ports(service) {
             let protocol = if port.at("protocol").as_text() == "UDP" { "udp" } else { "tcp" };
             let own = port.at("port").as_text();
-            let wanted = [port_number(port.at("port")).filter(|_| is_balancer), port_number(port.at("nodePort"))];
+            let balancer_port = if is_balancer { port_number(port.at("port")) } else { None };
+            let wanted = [balancer_port, port_number(port.at("nodePort"))];
             let free = (FIRST_NODE_PORT..=u16::MAX).filter(|number| !reserved.contains(number));
             let Some(number) =
                 wanted.into_iter().flatten().chain(free).find(|number| taken.insert((*number, protocol)))

@@ -158,7 +158,7 @@ impl Launcher {
         }
         command.args(subcommand.arguments()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        restrict(&mut command, self.sandbox.filter(|_| is_confined));
+        restrict(&mut command, if is_confined { self.sandbox } else { None });
         command.spawn().map_err(cannot_start)
     }
 

@@ -75,7 +75,9 @@ impl<W: Write> Packer<'_, W> {
         let mut records = if kind.is_symlink() { Vec::new() } else { attributes::read(&file.proc_path())? };
         // The header has whole seconds only.
         records.push(("mtime".to_owned(), format!("{}.{:09}", data.mtime(), data.mtime_nsec()).into_bytes()));
-        if let Some(number_of) = self.contents.filter(|_| kind.is_file()) {
+        if let Some(number_of) = self.contents
+            && kind.is_file()
+        {
             records.push((CONTENT_KEY.to_owned(), number_of(data)?.to_string().into_bytes()));
         }
         let records = records.iter().map(|(key, value)| (key.as_str(), value.as_slice()));

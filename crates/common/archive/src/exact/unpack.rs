@@ -166,7 +166,9 @@ impl Unpacker<'_> {
             return Err(io::Error::other("sparse files in PAX format are not supported; use `tar --format=gnu`"));
         }
         let kind = entry.header().entry_type();
-        if let Some(contents) = self.contents.filter(|_| kind == EntryType::Regular) {
+        if let Some(contents) = self.contents
+            && kind == EntryType::Regular
+        {
             return move_content(contents, entry, records, target).map(|()| 0);
         }
         let size = entry.size();

@@ -92,7 +92,9 @@ async fn list(client: &Client, owner: Option<&VolumeOwner>, refresh: bool, json:
     if json.json {
         return output::json(&backups);
     }
-    if let Some(owner) = owner.filter(|_| backups.volumes.is_empty()) {
+    if let Some(owner) = owner
+        && backups.volumes.is_empty()
+    {
         return Err(CommandError::new(format!("{owner} has no local volumes, and no backups"))
             .hint("`icefield backup list` shows all owners by their full names"));
     }

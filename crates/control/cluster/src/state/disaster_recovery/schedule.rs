@@ -57,7 +57,10 @@ impl State {
     pub(crate) fn disaster_recovery_conditions(&self, now: Timestamp) -> Vec<Condition> {
         let new = |kind, message: String| Condition::new(kind, Severity::Ticket, "cluster/backups".into(), message);
         let mut all = Vec::from_iter(self.standby_condition());
-        let Some(spec) = self.spec.as_ref().filter(|_| !self.is_provisional()) else { return all };
+        if self.is_provisional() {
+            return all;
+        }
+        let Some(spec) = &self.spec else { return all };
         let policies = spec.volume_backups().map(|(_, _, policy)| policy);
         let mut targets =
             spec.backup.as_deref().into_iter().chain(policies).filter_map(|policy| policy.target.as_ref());

@@ -32,7 +32,7 @@ impl State {
 
     /// Returns the applied spec, unless the cluster is a standby. It is for tasks that act on other systems in the cluster's name.
     pub fn spec_unless_standby(&self) -> Option<&Arc<Spec>> {
-        self.spec.as_ref().filter(|_| self.standby.is_none())
+        if self.standby.is_some() { None } else { self.spec.as_ref() }
     }
 
     /// Returns true if `unit` must not run yet: it would write to the original's NFS export, or fence the original's Ceph client.

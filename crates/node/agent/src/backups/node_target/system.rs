@@ -118,7 +118,7 @@ async fn a_node_gets_only_the_access_that_it_was_granted() {
         ("reader", Method::POST, &snapshot, 403),
         ("reader", Method::DELETE, &snapshot, 403),
         ("reader", Method::GET, &snapshot, 200),
-        ("stranger", Method::GET, &snapshot, 403),
+        ("unauthorized", Method::GET, &snapshot, 403),
     ] {
         assert_eq!(target.status(node, method.clone(), path).await, expected, "{node}: {method} {path}");
     }

@@ -58,7 +58,7 @@ impl State {
         if before.is_some_and(|before| before.policy == *policy && before.target == *target) {
             return;
         }
-        let namespace = subject.owner.service.namespace().filter(|_| policy.target.is_some());
+        let namespace = if policy.target.is_some() { subject.owner.service.namespace() } else { None };
         let secrets_namespace = namespace.and_then(|namespace| Name::new(namespace).ok());
         let active = ActivePolicy { policy: policy.clone(), target: target.clone(), secrets_namespace, since: at };
         let record = Arc::make_mut(self.backups.records.entry(subject).or_default());
