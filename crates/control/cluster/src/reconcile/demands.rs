@@ -11,6 +11,8 @@ use crate::state::ServiceRecord;
 
 /// The resource of nodes that the sizes of volumes count against.
 const DISK_RESOURCE: &str = "disk";
+/// The resource of nodes that each replica with its own network takes one of. No declared resource has a space in its name.
+pub(super) const ADDRESS_RESOURCE: &str = "IP address";
 
 /// The conversion of services into demands on the placement engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -96,6 +98,9 @@ impl Demands {
         if let Some(pins) = pins {
             let tied = demand.indexes.iter().filter_map(|index| Some((*index, pins.get(index)?.clone())));
             demand.pins = tied.collect();
+        }
+        if unit.run.has_own_network() {
+            demand.resources.insert(ADDRESS_RESOURCE.into(), Amount::Count(1));
         }
         let sizes = unit.volumes.values().filter_map(|volume| volume.size);
         let size = sizes.fold(0_u64, |sum, size| sum.saturating_add(size.get()));

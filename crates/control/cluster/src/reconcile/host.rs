@@ -1,6 +1,7 @@
 use icefield_placement::{Host, Schedulability};
-use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Size, Spec};
+use icefield_spec::{Amount, CLOCK_LABEL, ClusterNetwork, FleetNode, Name, Nanos, Size, Spec};
 
+use super::demands::ADDRESS_RESOURCE;
 use crate::State;
 use crate::state::NodeRecord;
 use crate::state::placement::reservations::add;
@@ -21,7 +22,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     let Some(record) = state.nodes.get(&node.name).filter(|record| !record.removed) else {
         return (joining == UnjoinedNodes::Expected).then(|| declared_host(spec, node));
     };
-    let mut host = Host::ready(node);
+    let mut host = ready_host(node);
     Size { cpu: host.cpu, memory: host.memory } = state.node_size(node);
     if let Some(ports) = record.capacity.ports {
         host.ports = ports;
@@ -43,8 +44,14 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
 
 /// Describes a node that is known only from its spec. If it has a time source, its clock is assumed to be perfect.
 pub(super) fn declared_host(spec: &Spec, node: &FleetNode<'_>) -> Host {
-    let mut host = Host::ready(node);
+    let mut host = ready_host(node);
     host.labels.extend(spec.time_source_of(node).map(|_| clock_label(Nanos::default())));
+    host
+}
+
+fn ready_host(node: &FleetNode<'_>) -> Host {
+    let mut host = Host::ready(node);
+    host.resources.insert(ADDRESS_RESOURCE.into(), Amount::Count(ClusterNetwork::REPLICA_OCTETS.len() as u64));
     host
 }
 

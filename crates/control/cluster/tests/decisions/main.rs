@@ -1,5 +1,6 @@
 //! Tests of the servers' decisions against a small model of a cluster: agents and processes are plain values, and time is virtual.
 
+mod addresses;
 mod agent;
 mod backup_restores;
 mod backups;
