@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::sshd::sshd_ports;
 use crate::agent_loop::AgentEvent;
-use crate::nftables;
+use crate::nftables::{self, TableWatcher};
 use crate::replica::used_addresses;
 use crate::servers::Servers;
 
@@ -31,7 +31,7 @@ pub const FIREWALL_TABLE: &str = "icefield";
 
 /// The polling interval for peer addresses.
 const PEER_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval at which the table is reapplied, since reloading the host's firewall flushes all tables.
+/// The interval at which the table is reapplied, in case something has changed its rules.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns true if `address` may be reachable from the internet: it is not loopback, link-local, private (RFC 1918, RFC 4193) or
@@ -202,6 +202,7 @@ impl FirewallReconciler {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut desired = self.ports.clone();
+        let mut table = TableWatcher::new(FIREWALL_TABLE);
         let mut state = FirewallState::default();
         loop {
             // Until there is a node config, the table of the previous agent protects the replicas that it has left.
@@ -231,6 +232,7 @@ impl FirewallReconciler {
                 tokio::select! {
                     _ = desired.changed() => {}
                     _ = peers.changed() => {}
+                    () = table.missing() => {}
                 }
             };
             let _ = timeout(REFRESH_INTERVAL, changed).await;

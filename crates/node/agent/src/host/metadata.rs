@@ -9,14 +9,16 @@ use icefield_runtime::driver::Drivers;
 use icefield_spec::CLOUD_METADATA_NETWORKS;
 use tokio::task::spawn_blocking;
 
-use crate::nftables;
+use crate::nftables::{self, TableWatcher};
 
-/// The interval at which the table is reapplied, since reloading the host's firewall flushes all tables.
+const TABLE: &str = "icefield_metadata";
+/// The interval at which the table is reapplied, in case something has changed its rules.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keeps the table `icefield_metadata` in place, or deletes it unless `is_blocked`. It stays when the agent exits.
+/// Keeps the table in place, or deletes it unless `is_blocked`. It stays when the agent exits.
 pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bool) {
     let mut has_failed = false;
+    let mut table = TableWatcher::new(TABLE);
     loop {
         let drivers = Arc::clone(&drivers);
         let written = spawn_blocking(move || nftables::apply(&drivers.host.tool("nft")?, &rules(is_blocked))).await;
@@ -28,21 +30,21 @@ pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bo
         {
             tracing::warn!(%error, "cannot block the cloud metadata service; services can reach it");
         }
-        tokio::time::sleep(REFRESH_INTERVAL).await;
+        let _ = tokio::time::timeout(REFRESH_INTERVAL, table.missing()).await;
     }
 }
 
 fn rules(is_blocked: bool) -> String {
-    let deletion = "table inet icefield_metadata\ndelete table inet icefield_metadata\n";
+    let deletion = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
     if !is_blocked {
-        return deletion.into();
+        return deletion;
     }
     let networks = CLOUD_METADATA_NETWORKS.join(", ");
     let users = [TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::HOST_ID_RANGE];
     let users = users.map(|range| format!("{}-{}", range.start(), range.end())).join(", ");
     // Google and Azure serve DNS at the same address. The IPv6 addresses are those of AWS, Google and OpenStack.
     format!(
-        r#"{deletion}table inet icefield_metadata {{
+        r#"{deletion}table inet {TABLE} {{
             chain of_services {{
                 ip daddr {{ {networks} }} tcp dport != 53 tcp flags & (syn | ack) == syn reject with tcp reset
                 ip6 daddr {{ fd00:ec2::254, fd20:ce::254, fe80::a9fe:a9fe }} tcp dport != 53 reject with tcp reset

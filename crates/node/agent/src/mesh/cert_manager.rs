@@ -17,16 +17,17 @@ use icefield_spec::{Bytes, DeniedCall, Gateway, MeshConfig, MeshReport, Name, Pr
 use rustix::fs::{Mode, OFlags};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Firewall;
+use super::firewall::{Firewall, TABLE};
 use crate::agent_loop::AgentEvent;
 use crate::files::{FileError, proxy_file};
+use crate::nftables::TableWatcher;
 use crate::servers::Servers;
 
 /// The proxy's memory budget per connection, in bytes. Rejecting one connection is better than losing all to an OOM kill.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
-/// The interval at which the firewall rules are reapplied. Reloading the host's firewall often flushes all tables.
+/// The interval at which the firewall rules are reapplied, in case something has changed them.
 const REAPPLY_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for a request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,6 +105,7 @@ impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
         let mut progress = CertManagerState::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
+        let mut table = TableWatcher::new(TABLE);
         loop {
             let input = self.input.borrow_and_update().clone();
             let before = progress.state.clone();
@@ -137,8 +139,10 @@ impl MeshCertManager {
             self.report(report.denied, &mut progress).await;
             // Replicas wait for the proxy's report, which follows a change within milliseconds.
             let pause = if is_current || changed.elapsed() > REAPPLY_INTERVAL { 1_000 } else { 25 };
-            if timeout(Duration::from_millis(pause), self.input.changed()).await.is_ok() {
-                changed = Instant::now();
+            tokio::select! {
+                _ = self.input.changed() => changed = Instant::now(),
+                () = table.missing(), if input.firewall.is_some() => progress.applied = None,
+                () = sleep(Duration::from_millis(pause)) => {}
             }
         }
     }

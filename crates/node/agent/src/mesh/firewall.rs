@@ -10,8 +10,7 @@ use super::MeshInput;
 use super::addresses::REDIRECTED_RANGE;
 use crate::nftables;
 
-/// The statements that delete the table, whether it exists or not.
-const DELETION: &str = "table inet icefield_mesh\ndelete table inet icefield_mesh\n";
+pub(super) const TABLE: &str = "icefield_mesh";
 
 /// The nftables table of the mesh. All methods block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +30,7 @@ impl Firewall {
 
     /// Deletes the table.
     pub(crate) fn remove(&self) {
-        if let Err(error) = self.run(DELETION) {
+        if let Err(error) = self.run(&deletion()) {
             tracing::warn!(%error, "cannot remove the mesh's firewall rules");
         }
     }
@@ -43,6 +42,11 @@ impl Firewall {
 
 /// Matches only the SYN of a new connection, so established ones are unaffected.
 const TCP_SYN: &str = "tcp flags & (syn | ack) == syn";
+
+/// Returns the statements that delete the table, whether it exists or not.
+fn deletion() -> String {
+    format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
+}
 
 fn redirected_range() -> String {
     format!("{}/{}", REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix)
@@ -67,9 +71,10 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
+    let deletion = deletion();
     // The filters run before NAT. The policy of the cluster network protects the addresses of sandboxes.
     format!(
-        "{DELETION}table inet icefield_mesh {{
+        "{deletion}table inet {TABLE} {{
             chain divert {{
                 type nat hook output priority -110
                 {divert}

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// The node's datapath, in the host's network namespace or in a private one. All methods block.
 pub(crate) struct NodeDatapath {
     drivers: Arc<Drivers>,
-    user_mode: bool,
+    pub(super) user_mode: bool,
     /// Locked during each change, so that a late one cannot undo the shutdown.
     phase: Mutex<DatapathPhase>,
 }

@@ -25,9 +25,10 @@ use super::{NetworkWatcher, NodeDatapath, names};
 use crate::agent_loop::AgentEvent;
 use crate::discovery::ReadyEndpoints;
 use crate::mesh::MeshTargets;
+use crate::nftables::TableWatcher;
 use crate::replica::reclaim_agent_address;
 
-/// The interval at which everything is applied again: reloading the host's firewall flushes all tables, and wireguard-go may die.
+/// The interval at which everything is applied again: other programs may change rules and routes, and wireguard-go may die.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a new peer has no handshake, and the time for which it applies.
 const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);
@@ -108,6 +109,7 @@ impl NetworkReconciler {
         let inbound_endpoints = record::read(&self.inbound_endpoints_file()).ok().flatten().unwrap_or_default();
         let mut applied = AppliedNetwork { inbound_endpoints, ..AppliedNetwork::default() };
         let mut refresh_at = Instant::now();
+        let mut table = TableWatcher::new(icefield_datapath::TABLE);
         loop {
             let inputs = views.borrow_and_update().clone().zip(self.local.borrow_and_update().clone());
             if let Some((network, local)) = inputs {
@@ -142,6 +144,7 @@ impl NetworkReconciler {
                 Ok(()) = hosts.changed() => {}
                 Ok(()) = self.local.changed() => {}
                 Ok(()) = self.ready.changed() => {}
+                () = table.missing(), if applied.config.is_some() && !self.datapath.user_mode => refresh_at = Instant::now(),
                 () = sleep_until(refresh_at), if applied.config.is_some() => {}
             }
         }
