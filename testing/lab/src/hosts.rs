@@ -1,14 +1,19 @@
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
+
+const NAMESPACES: &str = "/run/netns";
+/// The start of each namespace's name. The PID of its creator follows.
+const NAME_PREFIX: &str = "icf";
 
 /// The address of every host behind NAT, as in two homes with the same kind of router.
 const ADDRESS_BEHIND_NAT: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
@@ -37,7 +42,9 @@ impl Hosts {
     /// This process may not create network namespaces, or the program `ip` is missing.
     pub fn new(count: u16) -> io::Result<Self> {
         static CREATED: AtomicU32 = AtomicU32::new(0);
-        let prefix = format!("icf{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
+        static CLEANUP: Once = Once::new();
+        CLEANUP.call_once(delete_stale_namespaces);
+        let prefix = format!("{NAME_PREFIX}{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let mut hosts =
             Self { prefix, addresses: BTreeMap::new(), last: 0, routers: BTreeMap::new(), sockets: TempDir::new()? };
         ip(&["netns", "add", &hosts.name(0)])?;
@@ -189,7 +196,7 @@ impl Hosts {
 
     /// Returns the file of a host's network namespace, for [`Self::enter`].
     pub fn namespace(&self, host: u16) -> PathBuf {
-        PathBuf::from("/run/netns").join(self.name(host))
+        PathBuf::from(NAMESPACES).join(self.name(host))
     }
 
     /// Drops everything that `from` sends to `to`. The other direction stays open. Needs `nft`.
@@ -261,6 +268,23 @@ impl Drop for Hosts {
     }
 }
 
+/// Deletes the namespaces of killed runs. This process must not have created any yet.
+fn delete_stale_namespaces() {
+    for entry in fs::read_dir(NAMESPACES).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_stale(&name) {
+            // Another test may be deleting it, too.
+            let _ = ip(&["netns", "delete", &name]);
+        }
+    }
+}
+
+/// True if the namespace's creator has exited: its PID is unused, or has been reused for this process.
+fn is_stale(name: &str) -> bool {
+    let creator = name.strip_prefix(NAME_PREFIX).and_then(|rest| rest.split_once('-')?.0.parse::<u32>().ok());
+    creator.is_some_and(|pid| pid == std::process::id() || !Path::new(&format!("/proc/{pid}")).exists())
+}
+
 /// Returns the name of the bridge port of a host.
 fn port(host: u16) -> String {
     format!("port{host}")
@@ -277,4 +301,18 @@ fn run(command: &mut Command) -> io::Result<()> {
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!("{command:?}: {}", stderr.trim())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_namespaces_of_exited_runs_are_stale() {
+        let name = |pid: u32| format!("icf{pid}-0-1");
+        assert!(is_stale(&name(u32::MAX)));
+        assert!(is_stale(&name(std::process::id())));
+        assert!(!is_stale(&name(std::os::unix::process::parent_id())));
+        assert!(!is_stale("icf-other"));
+    }
 }
