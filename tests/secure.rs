@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
-use icefield_pki::{ExpectedPeer, no_roots_config};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
+use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
@@ -138,7 +138,6 @@ fn machines_join_and_user_roles_are_enforced() {
     // Without a certificate or token, nothing can be read. Plain HTTP gets an explanation.
     let (status, body) = request(&url.replace("https", "http"), "GET", "");
     assert!(status == 400 && body.contains("TLS"), "{status} {body}");
-    assert_eq!(fetch(&Http::new(HttpOptions::default(), Some(no_roots_config())), &url, None).0, 0);
     let nobody = anonymous();
     for path in ["/v1/status", "/v1/endpoints", "/v1/nodes/n1/config", "/v1/backup", "/v1/openapi.json"] {
         let expected = if path.ends_with("openapi.json") { 200 } else { 401 };

@@ -8,9 +8,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_lab::{SmallDisk, require};
-use icefield_pki::{ExpectedPeer, no_roots_config};
+use icefield_pki::ExpectedPeer;
 use icefield_spec::Name;
 use serde_json::Value;
 
@@ -170,16 +170,20 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
 
     // Only nodes and servers of the cluster can connect.
     let asked = format!("https://{cache}/nix-cache-info");
-    let unauthenticated = fetch(&Http::new(HttpOptions::default(), Some(no_roots_config())), &asked, None);
-    assert_eq!(unauthenticated.0, 0, "{unauthenticated:?}");
     let held = IdentityDirectory::new(shop.cluster.data("n2")).load().unwrap().unwrap();
     let keyring = Keyring::new(held.clone());
     let peer = keyring.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
     assert_eq!(fetch(&peer, &asked, None).0, 200);
-    let nobody = Keyring::new(icefield_client::KeyringContent { credential: None, ..held });
-    let unknown = nobody.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
-    let (status, printed) = fetch(&unknown, &asked, None);
-    assert_eq!(status, 0, "{printed}");
+    let other_cluster = SecureCluster::start();
+    let foreign = IdentityDirectory::new(other_cluster.data("s1")).load().unwrap().unwrap().credential.unwrap();
+    drop(other_cluster);
+    for credential in [None, Some(foreign)] {
+        // The client still trusts the node, so it is the node that refuses.
+        let outsider = Keyring::new(KeyringContent { credential, ..held.clone() });
+        let client = outsider.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
+        let (status, printed) = fetch(&client, &asked, None);
+        assert_eq!(status, 0, "{printed}");
+    }
 
     // Damaged paths of other nodes are skipped, so one good copy is enough.
     for node in 1..=3 {
