@@ -1,5 +1,6 @@
 use std::str::FromStr;
 
+use hyper_util::client::proxy::matcher::Matcher;
 use icefield_spec::ImageReference;
 use serde::{Deserialize, Serialize};
 use url::{Host, Position, Url};
@@ -24,6 +25,19 @@ impl Endpoint {
     /// Returns the host, with its port if it has one.
     pub fn authority(&self) -> &str {
         self.location.split_once('/').map_or(&self.location, |(authority, _)| authority)
+    }
+
+    /// Returns the value of `HTTPS_PROXY`, unless the endpoint has no TLS, is on a loopback address, or is in `NO_PROXY`.
+    pub(crate) fn https_proxy(&self, environment: impl Fn(&str) -> Option<String>) -> Option<String> {
+        if !self.tls || is_loopback(&self.location) {
+            return None;
+        }
+        let first = |names: [&str; 2]| names.into_iter().filter_map(&environment).find(|value| !value.is_empty());
+        let proxy = first(["HTTPS_PROXY", "https_proxy"])?;
+        let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        let matcher = Matcher::builder().https(proxy.clone()).no(exceptions).build();
+        let uri = format!("https://{}", self.location).parse().ok()?;
+        matcher.intercept(&uri).is_some().then_some(proxy)
     }
 
     /// True if the connection uses TLS or a loopback address.

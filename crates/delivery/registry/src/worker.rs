@@ -75,7 +75,7 @@ pub fn worker_main(input: impl Read, mut output: impl Write) -> io::Result<()> {
 
 impl Request {
     async fn perform(self) -> Result<Response, RegistryError> {
-        let client = Client::try_from(self.client_config())?;
+        let client = Client::try_from(self.client_config(|name| std::env::var(name).ok()))?;
         let auth = match self.login.as_ref().and_then(|login| login.auth.text()?.split_once(':')) {
             Some((user, password)) => RegistryAuth::Basic(user.to_owned(), password.to_owned()),
             None => RegistryAuth::Anonymous,
@@ -114,7 +114,7 @@ impl Request {
         }
     }
 
-    fn client_config(&self) -> ClientConfig {
+    fn client_config(&self, environment: impl Fn(&str) -> Option<String>) -> ClientConfig {
         // oci-client sends the password to any token realm, even over plain HTTP, and has no HTTPS-only option. So plain HTTP goes
         // to a proxy on port 0, where nothing can listen, except for these hosts.
         let plain_http_hosts = match (self.endpoint.tls, &self.login) {
@@ -125,6 +125,8 @@ impl Request {
         ClientConfig {
             protocol: if self.endpoint.tls { ClientProtocol::Https } else { ClientProtocol::Http },
             http_proxy: Some("http://127.0.0.1:0".to_owned()),
+            https_proxy: self.endpoint.https_proxy(environment),
+            // Both proxies share this list, so the hosts of `NO_PROXY` would get the password over plain HTTP if they were in it.
             no_proxy: plain_http_hosts.map(str::to_owned),
             connect_timeout: Some(IDLE_TIMEOUT),
             read_timeout: Some(IDLE_TIMEOUT),
@@ -147,6 +149,27 @@ fn check_progress(size: u64, max_size: u64, elapsed: Duration) -> Result<(), Reg
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn https_proxy_is_used_and_no_proxy_allows_no_plain_http() {
+        const PROXY: &str = "http://user:password@proxy:3128";
+        for (url, expected) in [
+            ("https://ghcr.io", Some(PROXY)),
+            ("https://registry.corp.example:5000/hub", None),
+            ("https://10.1.2.3", None),
+            ("https://localhost:5000", None),
+        ] {
+            let operation = Operation::Resolve { tag: "latest".into() };
+            let request = Request { endpoint: url.parse().unwrap(), repository: "app".into(), login: None, operation };
+            let config = request.client_config(|name| match name {
+                "HTTPS_PROXY" => Some(PROXY.into()),
+                "no_proxy" => Some(".corp.example,10.0.0.0/8".into()),
+                _ => None,
+            });
+            assert_eq!(config.https_proxy.as_deref(), expected, "{url}");
+            assert_eq!(config.no_proxy, None);
+        }
+    }
 
     #[test]
     fn a_download_has_a_maximum_size_and_a_minimum_rate() {
