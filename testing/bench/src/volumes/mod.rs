@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cache::contents;
 use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
@@ -82,7 +81,9 @@ service("db", run = exec(["sh", "-c", {program:?}]), cpu = 1, memory = "64MiB", 
     }
 
     fn content(&self, file: u32) -> Vec<u8> {
-        contents(u64::from(file) + 1, (self.arguments.mib << 20) / self.arguments.files as usize, 1)
+        let mut content = vec![0; (self.arguments.mib << 20) / self.arguments.files as usize];
+        blake3::Hasher::new().update(&file.to_le_bytes()).finalize_xof().fill(&mut content);
+        content
     }
 
     /// Checks that the service has left the directory `before`, and has all its data.
