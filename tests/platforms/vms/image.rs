@@ -60,7 +60,7 @@ systemctl mask getty.target timers.target
 # These would only repeat what the installation of the packages has done.
 systemctl mask ldconfig systemd-hwdb-update systemd-journal-catalog-update
 # Each of these takes the emulator seconds at every start, and has nothing to do.
-systemctl mask podman.socket podman.service podman-auto-update podman-restart modprobe@.service
+systemctl mask podman.socket podman.service podman-auto-update podman-restart modprobe@.service e2scrub_reap
 rm /lib/systemd/system-generators/*
 END
 

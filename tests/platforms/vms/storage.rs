@@ -78,7 +78,7 @@ fn network_volumes_follow_their_replicas_and_a_stale_node_cannot_write() {
     let StorageFleet { one, two, ceph, cluster, .. } = &fleet;
     two.shell(
         "mkdir -m 777 /export; echo '/export *(rw,no_subtree_check)' > /etc/exports
-         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' > /etc/nfs.conf; systemctl restart nfs-server",
+         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >> /etc/nfs.conf; systemctl restart nfs-server",
     );
     let ledger = format!("program('ledger', nfs('{}', '/export', options = 'vers=4.2,hard,suid'))", two.address());
 
