@@ -57,7 +57,8 @@ pub(super) fn service_status(
         healthy: counted(&healthy),
         updated: counted(&|row| is_own(row) && row.state.is_successful() && row.revision == Some(revision)),
         unknown: 0,
-        rollout: record.map(|record| status_of(state, seen, wanted, name, record)),
+        // The record outlives a removed service for a moment. Its last failure would look like one of the removal.
+        rollout: desired_now.map(|(_, record)| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
     };
     replicas.extend(orphan_replicas.iter().map(|(node, report)| orphan_row(state, seen, node, report)));

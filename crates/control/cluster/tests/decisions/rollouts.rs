@@ -120,6 +120,18 @@ fn stays_where_it_failed_if_it_may_not_go_back() {
 }
 
 #[test]
+fn a_removed_service_does_not_report_its_failed_rollout() {
+    let mut declared = web(2, "v1-never", 3);
+    let mut world = World::new(2);
+    world.apply(&declared);
+    world.until(20_000, |world| world.rollout() == RolloutState::Failed);
+    declared.services.clear();
+    world.apply(&declared);
+    assert!(world.state.services.contains_key("web"));
+    assert_eq!(world.status().services[0].rollout, None);
+}
+
+#[test]
 fn a_first_version_that_fails_stays_and_the_next_one_replaces_it_at_once() {
     let mut world = World::new(2);
     world.apply(&web(2, "v1-never", 3));
