@@ -26,4 +26,4 @@ web("machine", container(BUSYBOX, HTTPD, publish = ON_NODE, mounts = {"/site": d
 
 # A NixOS microVM. It downloads several hundred megabytes, so it is opt-in: -D nixos=yes
 if var("nixos", default = "no") == "yes":
-    web("nixos", microvm([nix_file("guest.nix")], publish = ON_NODE), "512MiB")
+    web("nixos", microvm([nix_file("guest.nix")], publish = ON_NODE, persistent = False), "512MiB")

@@ -232,7 +232,7 @@ fn a_guest_from_nix_boots_from_the_read_only_store() {
     fs::copy(initrd, environment.path("initrd")).unwrap();
     environment.write("eval.nix", EVAL_CONFIG);
     node.join(&[]);
-    node.declare("service(\"nixos\", run = microvm([nix_text(\"m\", \"{ }\")], nixpkgs = \"./eval.nix\"), memory = \"256MiB\")\n");
+    node.declare("service(\"nixos\", run = microvm([nix_text(\"m\", \"{ }\")], nixpkgs = \"./eval.nix\", persistent = False), memory = \"256MiB\")\n");
     node.apply(&[]);
     node.healthy("nixos");
     let log = node.ok(&["logs", "nixos/0"]);

@@ -59,7 +59,7 @@ pub(crate) fn unsupported_microvm_setting(machine: &Microvm) -> Option<&'static 
         (machine.kernel.is_some(), "a custom kernel"),
         (machine.nixpkgs.is_some(), "a custom nixpkgs"),
         (!machine.cmdline.is_empty(), "a cmdline"),
-        (machine.persistent, "a persistent root"),
+        (machine.persistent, "a persistent root (the default without persistent = False)"),
         (machine.bridge.is_some(), "a bridge"),
         (VmSettings { boot_timeout: None, ..machine.vm } != VmSettings::default(), "a vmm or vcpus"),
     ])

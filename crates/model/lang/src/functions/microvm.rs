@@ -43,9 +43,9 @@ pub(crate) static MICROVM: Function = Function {
             ),
             optional(
                 "persistent",
-                "True",
                 "False",
-                "True to keep a NixOS guest's root file system, with its SSH host keys, on the volume \"state\".",
+                "None",
+                "A NixOS guest keeps its root file system, with its SSH host keys, on the volume \"state\", unless this is False.",
             ),
             optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Extra kernel parameters."),
             optional(
@@ -75,13 +75,12 @@ pub(crate) static MICROVM: Function = Function {
     },
     call: |call| {
         let from = call.site.call.filename().to_owned();
-        let machine = Microvm {
+        let mut machine = Microvm {
             modules: call.field_or("modules", Vec::new(), |arg| arg.items(nix_module)),
             nixpkgs: call.field("nixpkgs", |arg| arg.text()),
             kernel: call.field("kernel", |arg| boot_file(arg, &from)),
             initrd: call.field("initrd", |arg| boot_file(arg, &from)),
             root: call.field("root", |arg| boot_file(arg, &from)),
-            persistent: call.field_or("persistent", false, |arg| arg.flag()),
             cmdline: call.field_or("cmdline", String::new(), |arg| arg.text()),
             ready: call.field("ready", |arg| arg.text()),
             publish: call.field_or("publish", BTreeMap::new(), published),
@@ -90,6 +89,7 @@ pub(crate) static MICROVM: Function = Function {
             vm: vm_settings(call),
             ..Microvm::default()
         };
+        machine.persistent = call.field_or("persistent", machine.is_nixos(), |arg| arg.flag());
         Outcome::component(call.broken.is_empty().then(|| Component::Run(Run::Microvm(Box::new(machine)))))
     },
 };

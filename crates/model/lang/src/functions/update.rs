@@ -30,7 +30,7 @@ const DEADLINE: ParameterDoc = optional(
     "\"2m\"",
     "None",
     "The progress deadline: the update fails if a step takes longer. Defaults to one minute, or more if the health check's grace, \
-     stop_grace or healthy_for require it.",
+     stop_grace, healthy_for or boot_timeout require it.",
 );
 const ROLLBACK: ParameterDoc =
     optional("rollback", "True", "True", "True to roll back to the last good revision if the update fails.");

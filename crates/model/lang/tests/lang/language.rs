@@ -137,6 +137,19 @@ service('f', run = microvm([m]))
 }
 
 #[test]
+fn a_nixos_guest_keeps_its_root_by_default() {
+    for (arguments, has_state) in [
+        ("[nix_text('m', '{ }')]", true),
+        ("nixpkgs = '.#web'", true),
+        ("nixpkgs = '.#web', persistent = False", false),
+        ("kernel = 'kernel', initrd = 'initrd'", false),
+    ] {
+        let spec = good(&format!("cluster('c')\nservice('vm', run = microvm({arguments}), memory = '512MiB')\n"));
+        assert_eq!(spec.services["vm"].unit.volumes.contains_key("state"), has_state, "{arguments}");
+    }
+}
+
+#[test]
 fn none_means_nothing_given() {
     let text = "cluster('c')\nservice('a', run = exec(['true']), health = None, replicas = None, ports = None)\n";
     assert_eq!(good(text), good("cluster('c')\nservice('a', run = exec(['true']))\n"));

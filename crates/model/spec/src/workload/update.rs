@@ -82,7 +82,9 @@ impl Update {
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
         /// The margin for everything else, such as downloads and the default `first_healthy_for`.
         const MARGIN: Millis = Millis::new(15_000);
-        (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + MARGIN).max(Self::default().deadline)
+        let boot = unit.run.vm().map(|vm| vm.boot_timeout.unwrap_or(crate::VmSettings::BOOT_TIMEOUT));
+        let start = boot.unwrap_or_default() + unit.startup_grace();
+        (unit.drain + unit.stop_grace + start + self.healthy_for + MARGIN).max(Self::default().deadline)
     }
 
     /// Returns the default policy, except that every new replica must be healthy for `healthy_for`, within `deadline`.
@@ -176,6 +178,8 @@ mod tests {
         let probe = crate::Probe::Exec { command: vec!["true".into()] };
         unit.health = Some(Health { grace: Millis::new(300_000), ..Health::new(probe) });
         assert_eq!(Update::default().deadline_for(&unit), Millis::new(328_000));
+        unit.run = crate::Run::Microvm(Box::default());
+        assert_eq!(Update::default().deadline_for(&unit), Millis::new(328_000) + crate::VmSettings::BOOT_TIMEOUT);
     }
 
     #[test]
