@@ -90,7 +90,8 @@ SQL
 }
 
 check() {
-  exec pg_isready --host 127.0.0.1
+  # A failed health check is reported with its stderr.
+  exec pg_isready --host 127.0.0.1 >&2
 }
 
 # Writes a base backup with its WAL to stdout, as a tar archive.

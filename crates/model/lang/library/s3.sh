@@ -26,6 +26,10 @@ configure() {
 cd /tmp
 printf '[leveldb2]\nenabled = true\ndir = "%s/filer"\n' "$VOLUME_DATA" >filer.toml
 
+# The gateway's gRPC port would let any client add credentials. It cannot be disabled or bound separately, and one gateway does not need it.
+# With mutual TLS and no certificates, no handshake succeeds.
+export WEED_GRPC_CA=/dev/null WEED_GRPC_S3_CERT=/dev/null WEED_GRPC_S3_KEY=/dev/null
+
 # Only the S3 gateway authenticates its clients, so the other components listen on loopback.
 exec weed -logtostderr server -dir="$VOLUME_DATA" -ip=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=1024 \
   -volume.max=10000 -volume.preStopSeconds=0 -s3 -s3.ip.bind=0.0.0.0 -s3.port.iceberg=0

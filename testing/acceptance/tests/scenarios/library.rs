@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_acceptance::{Machine, Network, Shell, wait_for};
-use icefield_lab::{TestImage, require};
+use icefield_lab::{S3Server, TestImage, require};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -122,7 +122,7 @@ impl Drop for LibraryCluster {
     #[expect(clippy::print_stderr, reason = "a failed test shows the state of its machines")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let script = "set +e; for name in db copy cache files client; do icefield logs $name -n 40; done
+            let script = "set +e; for name in db copy cache files client shop/db shop-staging/db; do icefield logs $name -n 40; done
                 icefield events -n 40; icefield status; icefield status db; df -h /";
             let (Ok(output) | Err(output)) = self.operator().try_run(script);
             eprintln!("{output}");
@@ -218,6 +218,63 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
     }
 
     #[test]
+    fn a_team_pushes_postgres_and_restores_it_into_a_branch() {
+        const FLEET: &str = "node('main')\nnamespace('shop', replicas = 4, memory = '2GiB')\n";
+        require::programs(&["git", "bwrap", "slirp4netns"]);
+        let cluster = LibraryCluster::install(&[], &["postgres"]);
+        let s3 = cluster.main.serve_s3();
+        let shell = cluster.operator();
+        let write = |path: &str, text: String| fs::write(shell.host_path(path), text).unwrap();
+        let address = cluster.main.address();
+        let as_alice = |command: &str| {
+            shell.run(&format!("ICEFIELD_TOKEN=$(cat alice) icefield --server https://{address}:7700 {command}"))
+        };
+        let push = |refspec: &str| shell.try_run(&format!("git -C shop push ssh://git@{address}:7722/shop {refspec}"));
+        let sql = |namespace: &str, query: &str| {
+            let psql = format!(r#"/usr/lib/postgresql/*/bin/psql "$DATABASE_URL" -Atc "{query}""#);
+            cluster.exec(&format!("{namespace}/client/0"), &psql)
+        };
+
+        write("/root/icefield.star", format!("cluster('c')\n{FLEET}"));
+        write("/root/shop.star", format!("{PRELUDE}db = postgres('db', image = image)\n{CLIENT}\n"));
+        shell.run(
+            "icefield install --new-cluster --git --yes; icefield apply --yes
+            icefield auth token create alice --role deployer --namespace shop --ssh-key .ssh/id_ed25519.pub > alice
+            git init -b main shop; mv image.tar writer.py shop; mv shop.star shop/icefield.star
+            cd shop; git add --all; git -c user.name=Alice -c user.email=alice@shop.test commit --message Shop",
+        );
+        wait_for("the git endpoint", || shell.try_run(&format!("ssh-keyscan -p 7722 {address} | grep ssh-")));
+        let refusal = push("main").unwrap_err();
+        assert!(refusal.contains("ask an operator to give the cluster a backup target"), "{refusal}");
+
+        shell.run(&format!("printf {} | icefield secret set id", S3Server::ACCESS_KEY));
+        shell.run(&format!("printf {} | icefield secret set key", S3Server::SECRET_KEY));
+        let target = format!("s3_target('{}', access_key = secret('id'), secret_key = secret('key'))", s3.bucket_url());
+        write("/root/icefield.star", format!("cluster('c', backup = backup(target = {target}))\n{FLEET}"));
+        shell.run("icefield apply --yes");
+        push("main").unwrap();
+        sql("shop", "CREATE TABLE orders AS SELECT 42");
+        as_alice("backup create shop/db/0");
+
+        push("main:staging").unwrap();
+        assert_ne!(
+            cluster.exec("shop/db/0", "echo $APP_PASSWORD"),
+            cluster.exec("shop-staging/db/0", "echo $APP_PASSWORD")
+        );
+        as_alice("backup restore shop-staging/db --from shop/db --yes");
+        assert_eq!(sql("shop-staging", "TABLE orders"), "42\n");
+        sql("shop-staging", "DROP TABLE orders");
+
+        push(":staging").unwrap();
+        wait_for("the branch's volumes to be removed", || {
+            let removal = shell.try_run("icefield volume remove shop-staging/db/0 main --yes");
+            let volumes = shell.try_run("icefield volume list")?;
+            if volumes.contains("shop-staging/db") { Err(format!("{removal:?}\n{volumes}")) } else { Ok(()) }
+        });
+        assert_eq!(sql("shop", "TABLE orders"), "42\n");
+    }
+
+    #[test]
     fn single_stores_need_their_passwords_and_are_restored() {
         require::programs(&["valkey-server", "valkey-cli", "weed"]);
         let cluster = LibraryCluster::install(&["n1"], &["postgres", "valkey", "weed"]);
@@ -245,6 +302,8 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         let before = write("before");
         assert!(valkey("get key").starts_with("NOAUTH"));
         assert_eq!(cluster.exec("client", "curl -so /dev/null -w %{http_code} $AWS_ENDPOINT_URL_S3/data/key"), "403");
+        let grpc = "curl -s --http2-prior-knowledge $FILES_HOST:18333 || echo refused";
+        assert_eq!(cluster.exec("client", grpc), "refused\n");
         cluster.exec(
             "client",
             "/usr/lib/postgresql/*/bin/psql postgresql://app:wrong@$DB_HOST 2>&1 | grep authentication.failed",
