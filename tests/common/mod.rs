@@ -111,6 +111,7 @@ impl TestEnvironment {
             .env_remove("ICEFIELD_SERVER")
             .env_remove("ICEFIELD_TOKEN")
             .env_remove("ICEFIELD_JOIN_TOKEN")
+            .env_remove("AWS_ACCESS_KEY_ID")
             .env("NO_COLOR", "1")
             // This machine's own chrony would change what events and logs show.
             .env("ICEFIELD_CHRONY", "127.0.0.1:9")

@@ -164,7 +164,15 @@ fn a_load_that_fails_or_is_interrupted_starts_over_and_gets_no_traffic() {
     node.run_with(&["exec", "db/0", "--", "sh", "-c", "echo 3 > $VOLUME_DATA/status"], "");
     wait_for_load();
     wait_for_state(&node, "unhealthy", "sh failed with exit status: 3");
+    assert_has(&node.ok(&["status", "--json"]), &["restore-failed"]);
     node.shell("db", "echo 0 > $VOLUME_DATA/status");
     wait_for_state(&node, "healthy", "");
     assert_eq!(node.shell("db", "md5sum < $VOLUME_DATA/rows"), before);
+    assert!(!node.ok(&["status", "--json"]).contains("restore-failed"));
+
+    let broken = volume.replace(load, "exit 4");
+    deploy(&node, &format!(r#"program("db", {CONTAINER}, "exec sleep 1000", volumes = {{"data": {broken}}})"#));
+    let outcome = node.run_with(&["backup", "restore", "db/0", "--yes"], "");
+    assert_eq!(outcome.code, Some(1), "{outcome:?}");
+    assert_has(&outcome.stderr, &["db/0 cannot load its restored dump: sh failed with exit status: 4"]);
 }

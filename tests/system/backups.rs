@@ -85,6 +85,8 @@ fn a_backup_on_another_node_outlives_the_volumes_node() {
 
     let (home, other) = shop.nodes("db");
     let original = shop.volume("db");
+    let pid =
+        shop.cluster.environment.json(["status", "--json"])["services"][0]["replicas"][0]["pid"].as_u64().unwrap();
     shop.cluster.kill(home);
     shop.cluster.until("the node is lost", &["status", "--json"], |status| {
         status["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "lost")
@@ -94,10 +96,14 @@ fn a_backup_on_another_node_outlives_the_volumes_node() {
     assert_eq!(shop.exec("db", describe), before);
     shop.exec("db", "echo two >> base/rows");
     assert!(fs::metadata(shop.volume("db").join("disk")).unwrap().blocks() * 512 < 16 << 20, "the disk is sparse");
-    assert_eq!(fs::read_to_string(original.join("base/rows")).unwrap(), "one\n");
     assert!(!shop.snapshots().is_empty());
     assert_has(&shop.ok("backup list"), &["db/0"]);
     shop.wait_for_cleanup(other);
+
+    // The first replica has outlived its agent, and only an agent stops it.
+    shop.cluster.agent(home, &["s1"], &[]);
+    wait_for("the exit of the replaced replica", || !fs::exists(format!("/proc/{pid}")).unwrap());
+    assert_eq!(fs::read_to_string(original.join("base/rows")).unwrap(), "one\n");
 }
 
 mod platforms {
@@ -171,11 +177,14 @@ mod platforms {
     health = command(["test", "!", "-e", "$VOLUME_DATA/broken"]), liveness = command(["true"]))
 database("cache", {"data": volume()})"#,
         );
-        assert_has(&shop.ok("status cache"), &["LAST BACKUP", "none", "no backups are declared"]);
+        assert_has(&shop.ok("status cache"), &["LAST BACKUP", "none", "backups are off"]);
         shop.exec("db", "touch broken");
         assert_has(&shop.ok("backup create db"), &["db/0 data: saved snapshot"]);
         shop.exec("db", "rm broken");
         assert_has(&shop.ok("status db"), &["LAST BACKUP", " ago"]);
+        let credentials = shop.cluster.environment.run(["backup", "credentials", "db/0"]);
+        assert_has(&credentials.stdout, &["RESTIC_REPOSITORY='/var/lib/icefield/agent/backups/repo-"]);
+        assert_has(&credentials.stderr, &[&format!("the repository is on node {}", shop.nodes("db").1)]);
 
         let original = shop.volume("db");
         let unconfirmed = shop.cluster.environment.run(["backup", "restore", "db"]);

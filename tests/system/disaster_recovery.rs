@@ -12,7 +12,7 @@ use crate::common::{Outcome, assert_has, output};
 fn backed_up_cluster() -> SecureCluster {
     icefield_lab::require::programs(&["restic", "openssl"]);
     let cluster = SecureCluster::start();
-    shell(&cluster, "mkdir target site; echo packaged-content > site/index.html");
+    shell(&cluster, "mkdir target site; echo packaged-content > site/index.html; truncate --size 5M site/large");
     let target = cluster.environment.path("target");
     let file = format!(
         "cluster('prod', backup = backup(target = directory_target('{}')))\nnode('n1')\n\
@@ -20,7 +20,9 @@ fn backed_up_cluster() -> SecureCluster {
         target.display()
     );
     let file = cluster.environment.write("icefield.star", &file);
-    cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
+    let applied = cluster.environment.run(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
+    assert_eq!(applied.code, Some(0), "{applied:#?}");
+    assert_eq!(applied.stderr.matches("sending ").count(), 1, "a package of two parts is announced once: {applied:#?}");
     cluster.until("the first backup", &["status", "--json"], |status| status["cluster_backup"]["latest"].is_object());
     assert!(has_condition(&cluster, "recovery-key-not-exported"));
     cluster.environment.ok(["cluster", "recovery-key", cluster.environment.path("recovery.key").to_str().unwrap()]);
@@ -142,6 +144,13 @@ mod platforms {
         assert_has(&reveal("sam", &["deployer", "--namespace", "shop"]), &["password", r#""secrets":{}"#]);
         assert_has(&reveal("bob", &["deployer", "--namespace", "bank"]), &["not found"]);
         assert_has(&reveal("vera", &["viewer"]), &["permission denied"]);
+
+        cluster.environment.ok(["cluster", "recovery-key", "recovery.key"]);
+        for (prefix, hint) in [("", "write a bucket as s3:"), ("s3:", "set AWS_ACCESS_KEY_ID")] {
+            let options = "--key recovery.key --name s9 --listen 127.0.0.1:7700 --data restored";
+            let command = format!("cluster restore {prefix}{} {options}", s3.bucket_url());
+            assert_fails(&cluster.environment.run(command.split(' ')), hint);
+        }
     }
 
     #[test]
@@ -155,6 +164,10 @@ mod platforms {
         assert!(!has_condition(&cluster, "backup-failed"));
         cluster.environment.ok(["cluster", "backup", "--verify"]);
         assert_has(&cluster.environment.ok(["status"]), &["last backup of the control plane", "test restore passed"]);
+
+        shell(&cluster, "find data/s1/packages -name '*.narinfo' -delete");
+        assert_fails(&cluster.environment.run(["cluster", "backup"]), "saved, but incomplete");
+        assert!(has_condition(&cluster, "backup-failed"));
 
         shell(&cluster, "find target/control-plane/data -type f -exec shred --force --exact {} +");
         assert_fails(&cluster.environment.run(["cluster", "backup", "--verify"]), "damaged");

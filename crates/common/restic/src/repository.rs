@@ -170,12 +170,20 @@ impl Repository {
 
     /// Deletes the snapshots of `host` that `keep` does not select, and the data that only they use.
     ///
+    /// Deletes nothing while the repository is locked, as it is for 30 minutes after a machine has died. The next call catches up.
+    ///
     /// # Errors
-    /// The repository cannot be written, or is in use.
+    /// The repository cannot be written.
     pub async fn apply_retention(&self, host: &str, keep: &Retention) -> Result<(), ResticError> {
         let rules = keep.rules().map(|(period, count)| format!("--keep-{period}={count}"));
         let invocation = Invocation::new(Subcommand::Forget).args(["--prune", "--group-by=host", "--host", host]);
-        self.run(invocation.args(rules)).await.map(drop)
+        match self.run(invocation.args(rules)).await {
+            Err(error) if error.kind == ResticErrorKind::Locked => {
+                tracing::warn!(%error, "retention is postponed until the next backup");
+                Ok(())
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Writes a snapshot into `target`, which is created if necessary. The files are not synced.

@@ -123,6 +123,7 @@ mod platforms {
             while !fs::read_dir(fixture.path("repo/locks")).unwrap().any(is_complete) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
+            fixture.repository.apply_retention("a", &Retention { last: 1, ..Retention::NONE }).await.unwrap();
             fixture.repository.check().await.unwrap_err()
         };
         tokio::select! {

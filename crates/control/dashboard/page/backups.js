@@ -16,7 +16,7 @@ function row({ owner, key, lost, schedule, target, latest, tasks = [], outcomes:
     [`${ownerName(owner)} ${key} `, lost && pill("lost")],
     [
       latest ? ago(latest.time) : pill("pending", "none"),
-      !schedule && h("div.soft", "No backups are declared."),
+      !schedule && h("div.soft", "Backups are off."),
       schedule && backup?.failure && h("div.bad", `Failed ${ago(backup.at)}: ${backup.failure.detail}`),
       tasks.some(({ kind, node }) => kind === "backup" && node) && h("div.soft", "A backup is running."),
     ],

@@ -65,6 +65,11 @@ impl Spec {
         taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
     }
 
+    /// Returns the team of a branch's environment. Any other namespace, or one that does not exist, is its own team.
+    pub fn team_of<'a>(&'a self, namespace: &'a str) -> &'a str {
+        self.namespaces.get(namespace).and_then(|quota| quota.team.as_ref()).map_or(namespace, Name::as_str)
+    }
+
     fn retain_stacks(&mut self, keeps: impl Fn(Option<&StackName>) -> bool) {
         let owners = &self.declared_by;
         self.services.retain(|name, _| keeps(owners.get(name)));

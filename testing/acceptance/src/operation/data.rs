@@ -21,6 +21,10 @@ pub(super) fn restore_after_move(scenario: &mut Scenario, Victim { name, .. }: V
     assert_eq!(postgres(), before, "the restore has restarted the database");
     fleet.operator().try_run("icefield volume resume --yes").expect_err("a conflict was ignored");
     fleet.operator().run(&remedy);
+    // The file had neither packages nor git objects, so backups are incomplete until the next push.
+    fleet.wait_for_status("an incomplete backup", |status| status.check_condition("backup-failed", "no server had"));
+    scenario.app.push_release(fleet);
+    fleet.operator().run("icefield cluster backup");
     scenario.settle();
     fleet.operator().run(&format!("icefield volume remove shop/db/0 {name} --yes"));
     scenario.excuse_cron_job();

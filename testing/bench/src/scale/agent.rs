@@ -309,6 +309,7 @@ impl Agent {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            load_error: None,
             exit: None,
         });
         let capacity = Capacity { cpu: Cpu::from_millis(16_000), memory: Bytes::new(64 << 30), ports: None };

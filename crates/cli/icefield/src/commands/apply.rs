@@ -309,7 +309,7 @@ pub(crate) async fn follow_progress(
                 live.show(&table)?;
                 let took = start.elapsed().as_secs_f64();
                 let but = if unplaceable > 0 {
-                    format!(", but {unplaceable} replicas are unschedulable")
+                    format!(", but {}", render::unschedulable_count(unplaceable))
                 } else {
                     String::new()
                 };

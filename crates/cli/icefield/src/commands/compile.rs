@@ -22,7 +22,7 @@ use crate::args::build::BuildArgs;
 use crate::output;
 use crate::output_directory::OutputDirectory;
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
-use crate::render::count;
+use crate::render::{count, unschedulable_count};
 use crate::source::{Evaluated, Source};
 
 /// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
@@ -326,7 +326,7 @@ fn place(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<Placement, Command
 }
 
 fn unschedulable_error(unplaced: &[Unplaced]) -> CommandError {
-    let error = CommandError::new(format!("{} replicas are unschedulable; nothing was written", unplaced.len()));
+    let error = CommandError::new(format!("{}; nothing was written", unschedulable_count(unplaced.len())));
     let error = unplaced.iter().take(3).fold(error, |error, unplaced| {
         let reasons: Vec<String> =
             unplaced.reasons.iter().map(|reason| format!("{}: {}", reason.rule, reason.fix)).collect();

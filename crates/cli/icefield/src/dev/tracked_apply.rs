@@ -6,6 +6,8 @@ use icefield_command::paint::{one_line, style};
 use icefield_command::rollout::{Progress, progress};
 use icefield_spec::Revision;
 
+use crate::render::unschedulable_count;
+
 /// The delay before an unfinished apply is reported as in progress.
 const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
 
@@ -71,7 +73,7 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
         }
         Progress::Done { unplaceable } => {
             let sign = style("!").yellow();
-            return Some(format!("{sign} {unplaceable} replicas are unschedulable; see `icefield explain`"));
+            return Some(format!("{sign} {}; see `icefield explain`", unschedulable_count(*unplaceable)));
         }
         Progress::Failed(reasons) => (format!("{} the rollout failed:", style("✗").red()), reasons),
         Progress::NeedsApproval(waiting) => (format!("{} waiting for manual approval:", style("!").yellow()), waiting),
@@ -107,6 +109,14 @@ mod tests {
         let updates = apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
         assert!(updates.contains("rollout complete, after"), "{updates}");
         assert_eq!(apply.updates(&rolled_back), None);
+    }
+
+    #[test]
+    fn unschedulable_replicas_are_counted() {
+        for (unplaceable, expected) in [(1, "1 replica is unschedulable"), (2, "2 replicas are unschedulable")] {
+            let line = text(&Progress::Done { unplaceable }, Duration::ZERO).unwrap();
+            assert!(line.contains(expected), "{line}");
+        }
     }
 
     #[test]

@@ -37,10 +37,15 @@ fn note(volume: &BackupStatus) -> String {
     if volume.lost {
         notes.push(style("the volume is lost").red().to_string());
     }
+    if volume.damaged {
+        notes.push(style("the repository is damaged").red().to_string());
+    }
     if volume.schedule.is_none() {
-        notes.push("no backups are declared".to_owned());
+        notes.push("backups are off".to_owned());
     } else if let Some(BackupOutcome { failure: Some(failure), .. }) = volume.outcomes.get(&BackupKind::Backup) {
         notes.push(style(format!("backup failed: {}", failure.cause)).red().to_string());
+    } else if !volume.lost && volume.target.is_none() && volume.tasks.is_empty() {
+        notes.push("waiting for the first backup".to_owned());
     }
     notes.extend(volume.tasks.iter().map(backup_progress));
     notes.join("; ")
@@ -91,9 +96,10 @@ pub(crate) fn backup_snapshot(snapshot: &BackupSnapshot, now: Timestamp) -> Stri
 
 /// Describes a task that waits or runs.
 pub(crate) fn backup_progress(task: &BackupTaskStatus) -> String {
-    match &task.node {
-        Some(node) => format!("{} running on {node}{}", task.kind, bytes_done(task.progress)),
-        None => format!("{} queued", task.kind),
+    match (&task.node, &task.waits_for) {
+        (Some(node), _) => format!("{} running on {node}{}", task.kind, bytes_done(task.progress)),
+        (None, Some(reason)) => format!("{} waiting: {reason}", task.kind),
+        (None, None) => format!("{} queued", task.kind),
     }
 }
 
@@ -155,13 +161,15 @@ mod tests {
                     "verify": {"at": 7_200_000},
                 },
             },
+            {"owner": {"service": "new", "index": 0}, "key": "data", "schedule": "0 3 * * *"},
         ]);
         let volumes: Vec<BackupStatus> = serde_json::from_value(volumes).unwrap();
         let text = backups(&volumes, Timestamp::from_millis(10_800_000));
         insta::assert_snapshot!(console::strip_ansi_codes(&text), @"
         OWNER    VOLUME  LAST BACKUP  TEST RESTORE       TARGET   NOTE
-        cache/0  data    none                                     no backups are declared
+        cache/0  data    none                                     backups are off
         db/0     data    3 h ago      passed 60 min ago  node n2  backup failed: the target is full
+        new/0    data    none                                     waiting for the first backup
         ");
     }
 }

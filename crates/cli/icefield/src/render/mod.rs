@@ -56,7 +56,7 @@ pub(crate) use icefield_fleet::drain::drain_remaining;
 pub(crate) use jobs::{job_runs, jobs};
 pub use live::LiveText;
 pub(crate) use nodes::nodes;
-pub(crate) use plan::plan;
+pub(crate) use plan::{plan, unschedulable_count};
 pub(crate) use proposal::proposal;
 pub(crate) use rollout::{rollout_history, rollouts};
 pub use rollout_state::rollout_state;

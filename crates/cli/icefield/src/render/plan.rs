@@ -77,6 +77,12 @@ fn fields(fields: &[FieldChange]) -> String {
     text
 }
 
+/// States the number of unschedulable replicas.
+pub(crate) fn unschedulable_count(replicas: usize) -> String {
+    let verb = if replicas == 1 { "is" } else { "are" };
+    format!("{} {verb} unschedulable", count(replicas as u64, "replica"))
+}
+
 fn unschedulable_summary(service: &ServiceName, replicas: &[&UnplacedReplica]) -> String {
     match replicas {
         [only] => format!("{service}/{} is unschedulable", only.index),

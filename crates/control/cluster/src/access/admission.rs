@@ -147,7 +147,7 @@ fn pool_usage(spec: &Spec) -> BTreeMap<&str, Bytes> {
     let mut totals = BTreeMap::<&str, Bytes>::new();
     for (name, unit) in spec.units() {
         let Some(namespace) = name.namespace() else { continue };
-        let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref()).map_or(namespace, Name::as_str);
+        let team = spec.team_of(namespace);
         for size in unit.volumes.values().filter_map(|volume| own_image_size(spec, name, &volume.source)) {
             let total = totals.entry(team).or_default();
             *total = Bytes::new(total.get().saturating_add(size.get()));

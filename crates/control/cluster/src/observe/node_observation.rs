@@ -195,6 +195,7 @@ impl NodeObservation {
                     && a.crash_loop == b.crash_loop
                     && a.active == b.active
                     && a.oversized_volume == b.oversized_volume
+                    && a.load_error == b.load_error
                     && a.message == b.message
             })
     }

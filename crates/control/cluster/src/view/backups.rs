@@ -72,6 +72,7 @@ fn status(state: &State, seen: Option<&Observations>, subject: &BackupSubject) -
     let running = state.backups.tasks.iter().filter(|(_, task)| task.subject == *subject).filter_map(|(id, task)| {
         Some(BackupTaskStatus {
             kind: task.kind()?,
+            waits_for: None,
             node: Some(task.node.clone()),
             progress: progress(seen, *id, task),
         })
@@ -79,16 +80,44 @@ fn status(state: &State, seen: Option<&Observations>, subject: &BackupSubject) -
     let waiting = [BackupKind::List, BackupKind::Backup, BackupKind::Verify]
         .into_iter()
         .filter(|kind| state.backups.requests.contains(&(subject.clone(), *kind)))
-        .map(|kind| BackupTaskStatus { kind, node: None, progress: None });
-    BackupStatus {
+        .map(|kind| BackupTaskStatus {
+            kind,
+            waits_for: seen.and_then(|seen| backup_waits_for(state, seen, subject, kind)),
+            node: None,
+            progress: None,
+        });
+    let mut status = BackupStatus {
         owner: subject.owner.clone(),
         key: subject.key.clone(),
         lost,
         schedule: record.active.as_ref().map(|active| active.policy.schedule.cron.clone()),
         target: record.repositories.last().map(|repository| repository.target.to_string()),
         latest: existing.filter_map(|one| one.snapshots.first()).max_by_key(|snapshot| snapshot.time).cloned(),
+        damaged: record.own_repositories().next_back().is_some_and(|repository| repository.damaged),
         tasks: running.chain(waiting).collect(),
         outcomes: record.outcomes.clone(),
+    };
+    withhold_confirmation(state, record, &mut status);
+    status
+}
+
+/// Shows a good backup as unfinished until a backup of the control plane knows its repository, or as failed while those fail. A restored
+/// cluster would not find it. The records count it as good, so that the cluster's target never holds up the backups of volumes.
+fn withhold_confirmation(state: &State, record: &BackupRecord, status: &mut BackupStatus) {
+    let Some(cluster) = &state.cluster_backup else { return };
+    let Some(outcome) = status.outcomes.get_mut(&BackupKind::Backup) else { return };
+    let is_known = record.external_repository().is_none_or(|id| cluster.repositories.contains(&id));
+    if is_known || outcome.failure.is_some() || record.active.is_none() || state.is_provisional() {
+        return;
+    }
+    if cluster.status.backup.error.is_some() {
+        // The error itself is not for tenants.
+        let detail = "a snapshot was written, but a disaster recovery would not find it, because the backup of the control plane \
+                      has failed; an admin can retry that with `icefield cluster backup`";
+        outcome.failure = Some(BackupFailure::new(BackupCause::Other, detail));
+    } else {
+        let waits_for = Some("a backup of the control plane must record its repository".to_owned());
+        status.tasks.push(BackupTaskStatus { kind: BackupKind::Backup, waits_for, node: None, progress: None });
     }
 }
 
@@ -159,6 +188,16 @@ pub(super) fn failed_backups(state: &State) -> Vec<Condition> {
     conditions
 }
 
+/// Returns the conditions of replicas that have their restored volumes, but cannot load the dump.
+pub(super) fn failed_loads(state: &State, seen: &Observations) -> impl Iterator<Item = Condition> {
+    state.placed.placement().iter().filter_map(|(replica, assignment)| {
+        let error = seen.report(assignment.node.as_str(), &replica)?.load_error.as_ref()?;
+        let message = format!("{replica} cannot load its restored dump: {error}");
+        let hint = "its node keeps trying; to use another command or snapshot, restore again";
+        Some(Condition::new(ConditionKind::RestoreFailed, Ticket, format!("volume/{replica}"), message).hint(hint))
+    })
+}
+
 /// Returns the conditions of volumes whose scheduled backup has not succeeded in time.
 pub(super) fn overdue_backups(state: &State, seen: &Observations, now: Timestamp) -> Vec<Condition> {
     if state.is_provisional() {
@@ -174,7 +213,9 @@ pub(super) fn overdue_backups(state: &State, seen: &Observations, now: Timestamp
             return None;
         }
         let last = record.succeeded.map_or_else(|| "it has none".into(), |at| format!("the last was {}", ago(now, at)));
-        let reason = backup_waits_for(state, seen, subject).map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = backup_waits_for(state, seen, subject, BackupKind::Backup)
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
         let message = format!("the backup of {subject} is overdue ({last}){reason}");
         let condition =
             Condition::new(ConditionKind::BackupOverdue, Page, format!("volume/{}", subject.owner), message);

@@ -10,7 +10,7 @@ use icefield_api::{
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
 
-use super::backups::{failed_backups, overdue_backups};
+use super::backups::{failed_backups, failed_loads, overdue_backups};
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
@@ -25,9 +25,10 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
-    all.extend(status.services.iter().filter_map(|service| unhealthy(seen, service)));
+    all.extend(status.services.iter().filter_map(|service| unhealthy(state, seen, service)));
     all.extend(network::conditions(state, seen));
     all.extend(oversized_volumes(state, seen));
+    all.extend(failed_loads(state, seen));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());
     sorted(all)
@@ -42,7 +43,7 @@ pub(super) fn recorded_conditions(
 ) -> Vec<Condition> {
     let mut all: Vec<Condition> =
         node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
-    all.extend(status.nodes.iter().filter_map(lost));
+    all.extend(status.nodes.iter().filter_map(|node| lost(state, node)));
     all.extend(state.volume_problems().map(|problem| {
         let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
         Condition::new(kind, Page, format!("volume/{}", problem.owner), problem.to_string())
@@ -153,19 +154,23 @@ fn recovering(state: &State, seen: &Observations) -> Option<Condition> {
     Some(Condition::new(ConditionKind::Recovering, Page, "cluster".into(), message).hint(hint).since(recovery.since))
 }
 
-fn lost(node: &NodeStatus) -> Option<Condition> {
+fn lost(state: &State, node: &NodeStatus) -> Option<Condition> {
     if node.state != NodeState::Lost {
         return None;
     }
     let name = &node.name;
     let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
-    Some(match node.returns {
-        Some(_) => {
-            new(format!("node {name} is back, but is flapping")).hint("the node becomes schedulable after a backoff")
-        }
-        None => new(format!("node {name} is lost"))
-            .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
-    })
+    if node.returns.is_some() {
+        let condition = new(format!("node {name} is back, but is flapping"));
+        return Some(condition.hint("the node becomes schedulable after a backoff"));
+    }
+    let mut hint = format!("bring it back, or `icefield node remove {name}` if it is gone for good");
+    let mut volumes = state.volumes.iter().filter(|(_, volume)| volume.is_attached() && volume.node == *name);
+    // All tenants see this condition, so it names no owner.
+    if volumes.any(|(owner, _)| state.restore_hint(owner).is_some()) {
+        hint += "; `icefield backup restore OWNER` restores volumes on another node";
+    }
+    Some(new(format!("node {name} is lost")).hint(hint))
 }
 
 fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
@@ -197,7 +202,7 @@ fn oversized_volumes(state: &State, seen: &Observations) -> impl Iterator<Item =
 }
 
 /// Returns the worst condition of a service's replicas.
-fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> {
+fn unhealthy(state: &State, seen: &Observations, service: &ServiceStatus) -> Option<Condition> {
     let ServiceStatus { name, desired, healthy, .. } = service;
     let describe = |replica: &ReplicaStatus| {
         format!("{name}/{}: {}", replica.index, replica.message.clone().unwrap_or_else(|| replica.state.to_string()))
@@ -221,12 +226,17 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
     let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
     let failing = service.replicas.iter().filter(is_known).find(|replica| !replica.state.is_successful())?;
     let cause = describe(failing);
-    Some(match healthy {
+    let condition = match healthy {
         0 => new(ConditionKind::ServiceDown, Page, format!("{name} has no healthy replica ({cause})")),
         _ => {
             let message = format!("{name} has {healthy} of {desired} replicas healthy ({cause})");
             new(ConditionKind::ServiceDegraded, Ticket, message)
         }
+    };
+    let replica = icefield_placement::ReplicaId::new(name.clone(), failing.index);
+    Some(match state.replica_recovery_hint(&replica) {
+        Some(hint) if !cause.contains(&hint) => condition.hint(format!("if its node is gone for good, {hint}")),
+        _ => condition,
     })
 }
 

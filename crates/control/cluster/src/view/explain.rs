@@ -1,5 +1,5 @@
 use icefield_api::{ExplainedReplica, SCHEMA, ServiceExplanation};
-use icefield_placement::Explanation;
+use icefield_placement::{Exclusion, Explanation, ReplicaId};
 use icefield_spec::ServiceName;
 
 use crate::State;
@@ -12,12 +12,23 @@ pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanatio
     }
     let replica = |mut explanation: Explanation| {
         explanation.alternatives.retain(|other| !state.unreachable.contains_key(&other.node));
+        advise_on_pin(state, &explanation.replica, &mut explanation.excluded);
         let decided = state.placed.decision(&explanation.replica).map(|decision| decision.reason.clone());
         let node = explanation.assignment.as_ref().and_then(|assignment| state.nodes.get(&assignment.node));
         ExplainedReplica { decided, lost: node.is_some_and(|record| record.lost), explanation }
     };
     let replicas = engine(state, UnjoinedNodes::Absent).explain_service(service).into_iter().map(replica).collect();
     Some(ServiceExplanation { schema: SCHEMA, service: service.clone(), replicas, stale: None })
+}
+
+/// Replaces the scheduler's advice to give up a replica's data, if there is a better way. It knows of neither moves nor backups.
+pub(super) fn advise_on_pin(state: &State, replica: &ReplicaId, excluded: &mut [Exclusion]) {
+    let Some(pin) = excluded.iter_mut().find(|one| one.rule.starts_with("pinned to ")) else { return };
+    if let Some(hint) = state.replica_recovery_hint(replica) {
+        pin.fix = format!("once another node is available, {hint}");
+    } else if state.pinned_to(replica).is_some_and(|node| state.is_available(node)) {
+        pin.fix = "move its data with `icefield volume move`".into();
+    }
 }
 
 #[cfg(test)]

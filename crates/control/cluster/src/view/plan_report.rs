@@ -1,9 +1,11 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
 use icefield_spec::{ReplicaIndex, ResolvedSpec, Spec, StackName, Timestamp};
 
+use super::explain::advise_on_pin;
 use super::stack::{change, changes};
 use super::volume_changes::volume_changes;
 use crate::State;
@@ -39,6 +41,9 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     solution
         .unplaced
         .retain(|unplaced| !state.is_tentative_replica(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
+    for unplaced in &mut solution.unplaced {
+        advise_on_pin(state, &unplaced.replica, Arc::make_mut(&mut unplaced.reasons).as_mut_slice());
+    }
     let mut report = report(declared, moved, &placement, &solution.unplaced);
     let applied_spec = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: applied_spec, plan: Some(report.hash()), event: state.last_event });

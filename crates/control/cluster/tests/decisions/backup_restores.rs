@@ -1,8 +1,11 @@
 //! Restores of volumes from their backups.
 
-use icefield_api::{BackupCause, BackupKind, ConditionKind, OrphanReason, RestorePhase, RestoreRequest, VolumeChoice};
+use icefield_api::{
+    BackupCause, BackupKind, ClusterSnapshot, ConditionKind, CopyState, OrphanReason, RestorePhase, RestoreRequest,
+    StoredVolume, VolumeChoice, VolumeCopy, VolumeMetadata,
+};
 use icefield_cluster::reconcile::plan_restore;
-use icefield_cluster::state::{Author, BackupStep, VolumeRecord, VolumeStep};
+use icefield_cluster::state::{Author, BackupStep, DisasterRecoveryStep, VolumeRecord, VolumeStep};
 use icefield_cluster::{Applied, Command, view};
 use icefield_plan::SnapshotId;
 use icefield_spec::{BackupPolicy, Cpu, Job, Name, Service, Volume};
@@ -105,6 +108,23 @@ fn a_restore_onto_the_target_node_gets_a_new_target_when_the_lost_node_returns()
     assert_eq!(restore(&mut world, latest("db")), Err(BackupCause::Unreachable), "older data must be asked for");
     restore(&mut world, RestoreRequest { snapshot: Some(first.to_string()), ..latest("db") }).unwrap();
     assert_eq!(origins(&world, "db/0"), [first]);
+}
+
+#[test]
+fn the_listing_is_skipped_only_if_it_cannot_change_the_choice() {
+    let mut world = World::settled(&spec(2, &[("db", database(2, to_directory("/a")))]));
+    let snapshot = back_up(&mut world, "db/0").unwrap();
+    world.run(1_000);
+    back_up(&mut world, "db/1").unwrap();
+    for (of, id, expected) in [
+        ("db/0", snapshot.as_str(), RestorePhase::Downloading),
+        ("db/0", snapshot.short(), RestorePhase::Listing),
+        ("db", snapshot.as_str(), RestorePhase::Listing),
+    ] {
+        begin(&mut world, RestoreRequest { snapshot: Some(id.into()), ..latest(of) });
+        assert_eq!(phase(&world, of), expected, "{of} {id}");
+        step(&mut world, BackupStep::Cancel(owner(of)));
+    }
 }
 
 #[test]
@@ -294,6 +314,7 @@ fn a_lost_disk_is_restored_to_the_last_instant_that_all_backups_have() {
 
     world.agents.get_mut("n1").unwrap().disk.clear();
     world.until(10_000, |world| world.status().backups.iter().all(|volume| volume.lost));
+    assert_condition(&world, "`icefield backup restore db/0` restores its last backup");
     assert_eq!(preview(&world).emptied, [(owner("db/0"), name("tmp"))]);
     restore(&mut world, latest("db")).unwrap();
     assert_eq!(origins(&world, "db/0")[0], complete);
@@ -307,4 +328,73 @@ fn a_volume_beside_its_backups_is_soon_backed_up_elsewhere() {
     restore(&mut world, RestoreRequest { node: Some(node.clone()), ..latest("db") }).unwrap();
     world.stall(600_000);
     world.until(5_000, |world| holder(world) != node);
+}
+
+/// Finishes the backup of the control plane, which must be due.
+fn back_up_control_plane(world: &mut World, error: Option<&str>) {
+    let at = world.time();
+    let run = world.state.due_cluster_backup(at).unwrap();
+    let snapshot =
+        error.is_none().then(|| ClusterSnapshot { id: "0123abcd".into(), time: at, bytes: 1, missing_packages: 0 });
+    let error = error.map(|error| error.to_owned().into());
+    world.propose(Command::DisasterRecovery { at, step: DisasterRecoveryStep::Finish { run, snapshot, error } });
+}
+
+#[test]
+fn a_backup_is_confirmed_only_once_a_restored_cluster_would_find_it() {
+    let mut declared = one_database(1, BackupPolicy::default());
+    declared.backup = Some(Box::new(to_directory("/a")));
+    let mut world = World::settled(&declared);
+    back_up_control_plane(&mut world, None);
+    request(&mut world, "db", BackupKind::Backup);
+    world.until(5_000, |world| backups(world, "db").volumes[0].latest.is_some());
+    assert!(backups(&world, "db").volumes[0].tasks[0].waits_for.as_ref().unwrap().contains("control plane"));
+
+    back_up_control_plane(&mut world, Some("full"));
+    assert_eq!(back_up(&mut world, "db"), Err(BackupCause::Other));
+    assert_eq!(backups(&world, "db").repositories[0].snapshots.len(), 2, "the volume's backups continue");
+
+    world.stall(60_000);
+    back_up_control_plane(&mut world, None);
+    back_up(&mut world, "db").unwrap();
+    assert_eq!(world.state.due_cluster_backup(world.time()), None);
+}
+
+#[test]
+fn a_move_onto_the_target_node_starts_a_backup_and_leaves_a_copy_to_return_to() {
+    const HINT: &str = "--allow-outdated` continues with an older copy";
+    let mut world = World::settled(&one_database(2, BackupPolicy::default()));
+    back_up(&mut world, "db/0").unwrap();
+    let node = holder(&world);
+    world.restic.is_slow = true;
+    volumes::step(&mut world, VolumeStep::Move { owner: owner("db/0"), node: node.clone() });
+    for (id, fetch) in world.state.node_config(&node).unwrap().config.fetches {
+        let copy = VolumeCopy { id, epoch: fetch.epoch, state: CopyState::CaughtUp };
+        world.agents.get_mut(&node).unwrap().copies.push(copy);
+        world.run(3_000);
+        let metadata = Some(VolumeMetadata::new(id, fetch.epoch, fetch.owner, fetch.key));
+        world.agents.get_mut(&node).unwrap().disk.insert(id, StoredVolume { metadata, mounted: false });
+    }
+    world.until(30_000, |world| holder(world) != node && world.healthy("db") == 1);
+
+    lose(&mut world, &node);
+    assert_condition(&world, HINT);
+    assert!(world.status().conditions.iter().all(|condition| !condition.to_string().contains("backup restore")));
+    let plan = plan_restore(&world.state, latest("db"), world.time()).unwrap();
+    assert!(view::restore_preview(&world.state, &plan).unwrap_err().to_string().contains(HINT));
+}
+
+#[test]
+fn the_hints_for_a_lost_node_name_the_restore() {
+    const HINT: &str = "`icefield backup restore db/0` restores its last backup";
+    let mut declared = one_database(2, to_directory("/a"));
+    let mut world = World::settled(&declared);
+    back_up(&mut world, "db/0").unwrap();
+    let home = world.node_of("db/0").unwrap();
+    lose(&mut world, &home);
+    assert_condition(&world, "`icefield backup restore OWNER`");
+    assert_condition(&world, HINT);
+    declared.nodes.remove(&home);
+    let unplaced = format!("{:?}", view::plan_report(&world.state, &declared.resolve()).unplaced);
+    assert!(unplaced.contains(HINT) && !unplaced.contains("give up"), "{unplaced}");
 }

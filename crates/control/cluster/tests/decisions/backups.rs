@@ -4,7 +4,7 @@ use icefield_api::{BackupCause, BackupKind, BackupRequest, Backups, ConditionKin
 use icefield_cluster::state::{BackupStep, VolumeStep};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{RepositoryAccess, SnapshotId};
-use icefield_spec::{BackupPolicy, BackupTarget, Name, NamedVolume, Service, Spec};
+use icefield_spec::{BackupPolicy, BackupTarget, Name, NamedVolume, Quota, Service, Spec};
 
 use crate::declare::{name, spec, store};
 use crate::volumes::{self, assert_condition, assert_refused};
@@ -110,6 +110,12 @@ fn failures_alert_and_are_retried_with_backoff() {
     request(&mut world, "db", BackupKind::Verify);
     step(&mut world, BackupStep::Cancel(owner("db")));
     assert_eq!(conditions(&world), [ConditionKind::BackupVerifyFailed], "a cancellation has repaired nothing");
+
+    world.restic.fault = None;
+    back_up(&mut world, "db").unwrap();
+    assert!(world.status().backups[0].damaged, "nor has a backup");
+    request(&mut world, "db", BackupKind::Verify);
+    world.until(5_000, |world| !world.status().backups[0].damaged);
 }
 
 #[test]
@@ -235,4 +241,72 @@ fn a_renamed_service_does_not_inherit_the_last_backup_of_its_namesake() {
     assert!(matches!(volumes::step(&mut world, VolumeStep::Remove(removal)), Applied::Done(_)));
     assert!(matches!(world.apply(&spec(2, &[("db", named)])), Applied::Done(_)));
     assert_eq!(backups(&world, "db/0").volumes.remove(0).latest.unwrap().id, own);
+}
+
+#[test]
+fn the_endless_backups_of_a_branch_do_not_block_its_team() {
+    let db = |namespace: &str, replicas| Service {
+        namespace: Some(name(namespace)),
+        ..database(replicas, BackupPolicy::default())
+    };
+    let mut declared = spec(1, &[("shop/db", db("shop", 1)), ("shop-b/db", db("shop-b", 2))]);
+    declared.namespaces.insert(name("shop"), Quota::default());
+    declared.namespaces.insert(name("shop-b"), Quota { team: Some(name("shop")), ..Quota::default() });
+    declared.backup = Some(Box::new(to_directory("/a")));
+    let mut world = World::settled(&declared);
+    world.restic.is_slow = true;
+    for of in ["shop-b/db", "shop/db"] {
+        request(&mut world, of, BackupKind::Backup);
+        world.run(1_000);
+    }
+    assert!(backups(&world, "shop/db").volumes[0].tasks[0].node.is_some());
+    let queued = backups(&world, "shop-b/db/1").volumes.remove(0).tasks.remove(0);
+    assert_eq!(queued.waits_for.unwrap(), "other backup tasks of its team's branches are running");
+}
+
+#[test]
+fn the_backups_of_all_volumes_of_a_replica_start_together() {
+    let with_volumes = |count: usize| {
+        let mut db = database(3, to_directory("/a"));
+        for key in (1..count).map(|number| format!("v{number}")) {
+            db.unit.volumes.insert(name(&key), icefield_spec::Volume::default());
+            db.backups.insert(name(&key), to_directory("/a"));
+        }
+        spec(1, &[("db", db)])
+    };
+    let mut world = World::settled(&with_volumes(BackupPolicy::MAX_VOLUMES));
+    world.restic.is_slow = true;
+    tasks_after(&mut world, 10);
+    let running = |of| backups(&world, of).volumes.iter().filter(|volume| !volume.tasks.is_empty()).count();
+    assert_eq!(["db/0", "db/1", "db/2"].map(running), [BackupPolicy::MAX_VOLUMES, BackupPolicy::MAX_VOLUMES, 0]);
+    let problems = format!("{:?}", with_volumes(BackupPolicy::MAX_VOLUMES + 1).validate());
+    assert!(problems.contains("17 volumes have backups"), "{problems}");
+}
+
+#[test]
+fn a_backup_stays_overdue_when_its_policy_changes() {
+    let mut world = World::settled(&one_database(1, to_directory("/a")));
+    world.restic.fault = Some(BackupCause::TargetFull);
+    tasks_after(&mut world, 2 * HOUR);
+    for path in ["/b", "/c"] {
+        world.apply(&one_database(1, to_directory(path)));
+        assert_condition(&world, "is overdue");
+    }
+    world.restic.fault = None;
+    back_up(&mut world, "db").unwrap();
+    assert!(!conditions(&world).contains(&ConditionKind::BackupOverdue));
+}
+
+#[test]
+fn a_lock_alerts_only_if_it_outlasts_that_of_a_dead_machine() {
+    let mut world = World::settled(&one_database(2, BackupPolicy::default()));
+    back_up(&mut world, "db").unwrap();
+    world.restic.fault = Some(BackupCause::Locked);
+    request(&mut world, "db", BackupKind::Verify);
+    world.run(2_000);
+    for minutes in [1, 2, 4, 8, 16] {
+        assert_eq!(conditions(&world), []);
+        assert_eq!(tasks_after(&mut world, minutes), 1);
+    }
+    assert_eq!(conditions(&world), [ConditionKind::BackupVerifyFailed]);
 }

@@ -131,6 +131,7 @@ impl Process {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            load_error: None,
             exit: self.exit,
         }
     }

@@ -98,17 +98,19 @@ async fn back_up(app: &App, repository: &Repository, scratch: &Path) -> Result<C
     let time = app.clock.now();
     let state = app.group.current_state().await?;
     let packages = app.packages.gather(&state).await?;
+    // A lost package must not keep the state and the secrets from being backed up.
+    let missing_packages = packages.missing.len() as u64;
     let store = app.packages.packages().clone();
     let staged = scratch.join("snapshot");
     let staged = blocking(move || {
-        store.link_into(&staged.join(PACKAGES), &packages)?;
+        store.link_into(&staged.join(PACKAGES), &packages.present)?;
         fs::write(staged.join(STATE), icefield_raft::encode_backup(&state)?)?;
         Ok(staged)
     })
     .await?;
     let labels = Labels { host: REPOSITORY.into(), time, tags: Vec::new() };
     let summary = repository.backup(&staged, &[STATE, PACKAGES], &labels).await?;
-    Ok(ClusterSnapshot { id: summary.snapshot, time, bytes: summary.bytes })
+    Ok(ClusterSnapshot { id: summary.snapshot, time, bytes: summary.bytes, missing_packages })
 }
 
 /// Restores `snapshot` into a temporary directory, by the same code as a real restore.

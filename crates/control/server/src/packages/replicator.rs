@@ -29,6 +29,14 @@ pub(crate) struct PackageReplicator {
     arrived: watch::Sender<()>,
 }
 
+/// The packages that a state needs.
+#[derive(Default)]
+pub(crate) struct GatheredPackages {
+    pub(crate) present: BTreeSet<StorePath>,
+    /// Those that no server has, as after a restore from a file, unless only a rollback needs them.
+    pub(crate) missing: BTreeSet<StorePath>,
+}
+
 impl PackageReplicator {
     /// The minimum time between checks of the state.
     const MIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -171,31 +179,36 @@ impl PackageReplicator {
         self.others().map(|info| Source::new(url(info), self.http.clone()).with_query("stale=true")).collect()
     }
 
-    /// Fetches all packages that `state` needs to this server, and returns them. Those that no server has are left out: they were lost
-    /// before, as in a restore from a file.
+    /// Fetches all packages that `state` needs to this server.
     ///
     /// # Errors
     /// A package is not here, and a server that may have it does not respond.
-    pub(crate) async fn gather(&self, state: &State) -> io::Result<BTreeSet<StorePath>> {
-        let mut all = self.fetch_existing(named_by(state)).await?;
+    pub(crate) async fn gather(&self, state: &State) -> io::Result<GatheredPackages> {
+        let mut gathered = GatheredPackages::default();
+        self.fetch_into(&mut gathered, named_by(state)).await?;
         let manifests = state.closures.values().map(|closure| closure.manifest.clone()).collect();
         let parts = self.parts(&manifests).await?;
-        all.extend(self.fetch_existing(Vec::from_iter(parts)).await?);
-        Ok(all)
+        self.fetch_into(&mut gathered, Vec::from_iter(parts)).await?;
+        // No apply would upload these again, so an alert about them could not be resolved.
+        let dir = StoreDir::packages();
+        for package in state.rollback_packages().into_iter().filter_map(|path| dir.path(path.as_str()).ok()) {
+            gathered.missing.remove(&package);
+        }
+        Ok(gathered)
     }
 
-    async fn fetch_existing(&self, packages: Vec<StorePath>) -> io::Result<BTreeSet<StorePath>> {
-        let mut existing = BTreeSet::new();
+    async fn fetch_into(&self, gathered: &mut GatheredPackages, packages: Vec<StorePath>) -> io::Result<()> {
         for package in packages {
             let hash = package.hash();
             let failed = |error| io::Error::other(format!("cannot fetch package {hash} from another server: {error}"));
             if self.packages.has(hash) || self.packages.fetch(hash, self.sources()).await.map_err(failed)? {
-                existing.insert(package);
+                gathered.present.insert(package);
             } else {
                 tracing::warn!(%hash, "no server has this package");
+                gathered.missing.insert(package);
             }
         }
-        Ok(existing)
+        Ok(())
     }
 
     async fn collect_garbage(&self, needed: Vec<StorePath>) {

@@ -76,12 +76,14 @@ async fn send_one(
     let mut part = Bytes::new();
     let mut complete = None;
     loop {
+        let was_empty = part.is_empty();
         let progress = client.send_package(path.base_name(), size, at, part).await.map_err(SendError::Client)?;
         if progress.stored {
             return Ok(());
         }
         if progress.received < size {
-            if at == 0 {
+            // An empty part has only asked for the progress, so the upload begins or resumes now.
+            if was_empty {
                 report(&format!("sending {} with {} MiB …", path.short(), size.div_ceil(1 << 20)));
             }
             at = progress.received;

@@ -147,7 +147,7 @@ impl Heartbeat {
     /// The maximum number of copies of volumes that are kept.
     pub const MAX_COPIES: usize = 256;
     /// The maximum number of reports of backup tasks that are kept.
-    pub const MAX_BACKUP_TASKS: usize = 20;
+    pub const MAX_BACKUP_TASKS: usize = 52;
     /// The maximum number of failing log sinks that are kept.
     pub const MAX_LOG_SINKS: usize = 64;
 
@@ -245,6 +245,9 @@ pub struct ReplicaReport {
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,
+    /// The last error from loading a restored dump, until an attempt succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load_error: Option<Line>,
     /// The exit reason of its last process, or the output of its health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,

@@ -46,6 +46,9 @@ pub struct BackupStatus {
     /// The last good backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latest: Option<BackupSnapshot>,
+    /// True if a restore or test restore has found the current repository damaged, and no test restore has succeeded since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
     /// The tasks that wait or run. Those of a restore are in its [`RestoreStatus`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<BackupTaskStatus>,
@@ -81,6 +84,9 @@ impl fmt::Display for BackupKind {
 pub struct BackupTaskStatus {
     /// The kind of task.
     pub kind: BackupKind,
+    /// The reason why it waits, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
     /// The node that runs it; absent while it waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,

@@ -164,7 +164,7 @@ impl BackupCause {
             Self::Damaged => "repair it with restic (`icefield backup credentials`), or declare another target",
             Self::RepositoryMissing => "mount or restore it, or declare another target to start a new one",
             Self::SnapshotMissing => "`icefield backup list OWNER` shows the snapshots",
-            Self::Locked => "wait for the other restic to exit",
+            Self::Locked => "wait for the other restic to exit; the lock of a dead machine expires after 30 minutes",
             Self::DiskFull => "free space on the node",
             Self::ResticMissing => "install restic on the node",
             Self::Capture | Self::Dump | Self::Interrupted | Self::Cancelled | Self::Other => return None,

@@ -66,6 +66,8 @@ pub struct ClusterSnapshot {
     pub time: Timestamp,
     /// The size of the state and the packages, in bytes.
     pub bytes: u64,
+    /// The number of packages that its state names, but that no server had. Those of former revisions do not count.
+    pub missing_packages: u64,
 }
 
 /// The runs of one [`ClusterBackupKind`].

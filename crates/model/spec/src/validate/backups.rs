@@ -25,8 +25,12 @@ impl Spec {
         for (name, key, _) in self.volume_backups() {
             if lacks_target(self, name, key) && !applied.is_some_and(|applied| lacks_target(applied, name, key)) {
                 let message = "backups go to another node by default, but the cluster has only one";
-                let help =
-                    "set backup = backup(target = s3_target(…)) on the volume or in cluster(), or set backup = False";
+                // A team's own cluster() is ignored.
+                let help = if self.declared_by.contains_key(name) {
+                    "ask an operator to give the cluster a backup target, give this backup a target, or set backup = False"
+                } else {
+                    "set backup = backup(target = s3_target(…)) on the volume or in cluster(), or set backup = False"
+                };
                 problems.add(Problem::new(volume_path(self, name, key), message)).help = Some(help.into());
             }
         }
@@ -52,6 +56,11 @@ impl Check<'_> {
     /// Checks the backup policies of a service or job.
     pub(super) fn backups(&mut self, name: &ServiceName, unit: &Unit, backups: &BTreeMap<Name, BackupPolicy>) {
         let service = self.spec.services.get(name);
+        if let Some(key) = backups.keys().nth(BackupPolicy::MAX_VOLUMES) {
+            let at = volume_path(self.spec, name, key);
+            let message = format!("{} volumes have backups; the limit is {}", backups.len(), BackupPolicy::MAX_VOLUMES);
+            self.report(at, message).help = Some("use directories of one volume".into());
+        }
         for (key, policy) in backups {
             let at = &volume_path(self.spec, name, key);
             let Some(volume) = unit.volumes.get(key).filter(|volume| volume.source.is_host()) else {

@@ -28,6 +28,11 @@ pub struct BackupPolicy {
     pub replicated: bool,
 }
 
+impl BackupPolicy {
+    /// The maximum number of volumes with backups in one service or job. A replica's are all backed up at once.
+    pub const MAX_VOLUMES: usize = 16;
+}
+
 impl Default for BackupPolicy {
     fn default() -> Self {
         let in_utc = |cron: &str| Schedule { cron: cron.into(), timezone: Schedule::utc() };

@@ -162,6 +162,7 @@ impl AgentLoop {
             self.dump_loads.sync(&scan.pending_loads);
         }
         for (_, report) in reports {
+            report.load_error = self.dump_loads.last_error(&report.replica).map(Into::into);
             if let Some(run) = self.runs.get(&report.replica) {
                 self.dump_loads.withhold_readiness(report, &run.spec);
             }

@@ -32,6 +32,8 @@ use crate::volumes::{VolumeStore, available_space};
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between checks of the free disk space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of lists of snapshots in one heartbeat, whose size is limited.
+const MAX_REPORTED_RESULTS: usize = 16;
 
 /// The parts of the agent that tasks use.
 #[derive(Clone)]
@@ -92,9 +94,11 @@ impl BackupTasks {
         }
     }
 
-    /// Returns the state of all tasks.
+    /// Returns the state of the tasks. Results beyond the limit follow once the leader has recorded the others.
     pub(crate) fn report(&self) -> Vec<BackupReport> {
-        self.started.iter().map(|(id, started)| BackupReport { task: *id, state: started.state.clone() }).collect()
+        let all = self.started.iter().map(|(id, started)| BackupReport { task: *id, state: started.state.clone() });
+        let (done, others): (Vec<_>, Vec<_>) = all.partition(|one| matches!(one.state, BackupTaskState::Done { .. }));
+        done.into_iter().take(MAX_REPORTED_RESULTS).chain(others).collect()
     }
 }
 

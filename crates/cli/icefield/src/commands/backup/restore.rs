@@ -3,8 +3,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use icefield_api::operations::{PreviewRestore, RestoreBackup};
 use icefield_api::{
-    BackupKind, CaptureMethod, ReplicaState, RestorePhase, RestorePreview, RestoreRequest, RestoreStatus,
-    RestoredVolume, Status, VolumeOwner,
+    BackupKind, CaptureMethod, ConditionKind, ReplicaState, RestorePhase, RestorePreview, RestoreRequest,
+    RestoreStatus, RestoredVolume, Status, VolumeOwner,
 };
 use icefield_client::Client;
 use icefield_command::CommandError;
@@ -136,7 +136,7 @@ fn superseded(owner: &VolumeOwner) -> CommandError {
 /// Waits until the replicas are healthy on their restored volumes, which includes loading dumps. Then prints the data that each has.
 ///
 /// # Errors
-/// That takes longer than `timeout`.
+/// A dump fails to load, or the wait takes longer than `timeout`.
 pub(super) async fn wait_for_replicas(
     client: &Client,
     volumes: &[RestoredVolume],
@@ -148,7 +148,10 @@ pub(super) async fn wait_for_replicas(
         let mut waiting: Vec<String> = match client.status(None, connect::NO_WAIT).await {
             Err(error) if error.is_transient() => vec![error.to_string()],
             Err(error) => return Err(error.into()),
-            Ok(status) => volumes.iter().filter_map(|volume| unready(&status, volume)).collect(),
+            Ok(status) => {
+                volumes.iter().try_for_each(|volume| check_load(&status, volume))?;
+                volumes.iter().filter_map(|volume| unready(&status, volume)).collect()
+            }
         };
         waiting.dedup();
         if waiting.is_empty() {
@@ -168,6 +171,15 @@ pub(super) async fn wait_for_replicas(
         output::line(&format!("restored {owner} {key} on {node}{}", source.unwrap_or_default()))?;
     }
     Ok(())
+}
+
+/// Fails if the replica of a restored volume could not load its dump.
+fn check_load(status: &Status, volume: &RestoredVolume) -> Result<(), CommandError> {
+    let subject = format!("volume/{}", volume.owner);
+    let failed =
+        status.conditions.iter().find(|one| one.kind == ConditionKind::RestoreFailed && one.subject == subject);
+    let Some(failed) = failed else { return Ok(()) };
+    Err(failed.hint.iter().cloned().fold(CommandError::new(failed.message.clone()), CommandError::hint))
 }
 
 /// Returns the reason why the replica of a restored volume is not in service yet. Jobs and shared volumes have no replica to wait for.

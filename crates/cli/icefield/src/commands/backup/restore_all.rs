@@ -54,11 +54,12 @@ pub(super) async fn run(client: &Client, is_confirmed: bool, timeout: Millis) ->
     if lost.is_empty() {
         return wait_for_replicas(client, &restored, timeout).await;
     }
-    let error = CommandError::new(format!("restored {} of {} lost volumes", restored.len(), restored.len() + lost.len()))
-        .hint("run the command again once the cause is fixed; `icefield volume release OWNER` starts with empty volumes instead");
+    let error =
+        CommandError::new(format!("restored {} of {} lost volumes", restored.len(), restored.len() + lost.len()))
+            .hint("run the command again once the cause is fixed");
     let describe = |BackupStatus { owner, key, target, .. }: &BackupStatus| match target {
         Some(target) => format!("{owner} {key} could not be restored from {target}"),
-        None => format!("{owner} {key} has no backup"),
+        None => format!("{owner} {key} has no backup; `icefield volume release {owner}` starts with empty volumes"),
     };
     Err(lost.iter().map(describe).fold(error, CommandError::cause))
 }

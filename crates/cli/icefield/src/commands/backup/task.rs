@@ -67,16 +67,25 @@ pub(super) async fn complete(
     }
     let mut last_failure = None;
     for volume in &requested {
-        let failure = match find(&volumes, volume).and_then(|volume| new_outcome(&before, volume, kind)) {
-            Some(outcome) => outcome.failure.clone(),
-            None => Some(BackupFailure::new(BackupCause::Cancelled, "the task was removed before it finished")),
-        };
-        if let Some(failure) = failure {
+        if let Some(failure) = task_failure(&before, find(&volumes, volume), kind) {
             error = error.cause(format!("{} {}: {failure}", volume.owner, volume.key));
             last_failure = Some(failure);
         }
     }
     last_failure.map_or(Ok(volumes), |failure| Err(with_hint(error, &failure)))
+}
+
+/// Returns the failure of a task that is over, given the volume's status `after` it.
+fn task_failure(before: &[BackupStatus], after: Option<&BackupStatus>, kind: BackupKind) -> Option<BackupFailure> {
+    let Some((volume, outcome)) = after.and_then(|volume| Some((volume, new_outcome(before, volume, kind)?))) else {
+        return Some(BackupFailure::new(BackupCause::Cancelled, "the task was removed before it finished"));
+    };
+    // The cluster does not count this as a failure: retries would make retention delete older snapshots, which may be intact.
+    if kind == BackupKind::Backup && volume.damaged && outcome.failure.is_none() {
+        let detail = "a snapshot was written, but may reuse damaged data; `icefield backup verify` tests it";
+        return Some(BackupFailure::new(BackupCause::Damaged, detail));
+    }
+    outcome.failure.clone()
 }
 
 /// Returns the outcome of the last task of this kind, unless `before` had it already. An earlier success says nothing about this task.
@@ -87,4 +96,22 @@ fn new_outcome<'a>(before: &[BackupStatus], volume: &'a BackupStatus, kind: Back
 
 fn find<'a>(volumes: &'a [BackupStatus], wanted: &BackupStatus) -> Option<&'a BackupStatus> {
     volumes.iter().find(|volume| volume.owner == wanted.owner && volume.key == wanted.key)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_into_a_damaged_repository_is_no_success() {
+        let volume = json!({
+            "owner": {"service": "db", "index": 0}, "key": "data", "damaged": true,
+            "outcomes": {"backup": {"at": 1}, "list": {"at": 1}},
+        });
+        let volume: BackupStatus = serde_json::from_value(volume).unwrap();
+        assert_eq!(task_failure(&[], Some(&volume), BackupKind::Backup).unwrap().cause, BackupCause::Damaged);
+        assert_eq!(task_failure(&[], Some(&volume), BackupKind::List), None, "a restore begins with a listing");
+    }
 }

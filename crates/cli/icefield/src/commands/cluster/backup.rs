@@ -61,6 +61,14 @@ async fn run_on_leader(client: &Client, kind: ClusterBackupKind) -> Result<(), C
     if let Some(error) = &status.runs(kind).error {
         return Err(CommandError::new(format!("the {noun} of the control plane failed")).cause(error.to_string()));
     }
+    if let Some(latest) = status.latest.as_ref().filter(|latest| latest.missing_packages > 0) {
+        return Err(CommandError::new(format!(
+            "snapshot {:.8} of the control plane is saved, but incomplete",
+            latest.id
+        ))
+        .cause(format!("{} of its packages could not be found on any server", latest.missing_packages))
+        .hint("apply or push again to upload what is missing, then run `icefield cluster backup`"));
+    }
     let snapshot = status.latest.map(|latest| format!(": snapshot {:.8} ({})", latest.id, size(latest.bytes)));
     output::line(&format!("{outcome} {}{}", status.target, snapshot.unwrap_or_default()))
 }

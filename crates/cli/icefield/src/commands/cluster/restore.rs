@@ -7,7 +7,7 @@ use icefield_cluster::state::ago;
 use icefield_command::CommandError;
 use icefield_raft::{DirectoryDisk, Disk, Member};
 use icefield_secrets::RecoveryKey;
-use icefield_server::{DownloadedBackup, RestoreSecrets, download_backup};
+use icefield_server::{ClusterBackupError, DownloadedBackup, RestoreSecrets, download_backup};
 
 use super::recovery_key;
 use crate::{connect, output};
@@ -62,6 +62,9 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
     let is_target = backup.starts_with("s3:") || backup.starts_with("sftp:") || Path::new(backup).is_dir();
     let content = if is_target {
         download(arguments, key.as_ref(), &*disk)?
+    } else if backup.contains(':') && !Path::new(backup).exists() {
+        return Err(CommandError::new(format!("{backup} is neither a file nor a backup target"))
+            .hint("write a bucket as s3:https://HOST/BUCKET/PREFIX, and an SFTP server as sftp:USER@HOST:PATH"));
     } else if snapshot.is_some() {
         return Err(CommandError::new(format!("{backup} is not a backup target, so it has no snapshots"))
             .hint("omit --snapshot"));
@@ -94,10 +97,14 @@ fn download(arguments: &RestoreArgs, key: Option<&RecoveryKey>, disk: &dyn Disk)
     })?;
     let downloaded = connect::runtime()?.block_on(download_backup(target, key, arguments.snapshot.as_deref(), disk));
     let DownloadedBackup { snapshot, state, corrupt_packages } = downloaded.map_err(|error| {
-        CommandError::caused_by(
-            format!("cannot download the backup in {target} with the recovery key {}", key.id()),
-            &error,
-        )
+        let message = format!("cannot download the backup in {target} with the recovery key {}", key.id());
+        let failure = CommandError::caused_by(message, &error);
+        // This is not checked beforehand, because restic can also use a profile or the machine's role.
+        if matches!(error, ClusterBackupError::Restic(_)) && target.starts_with("s3:") && !has_s3_keys() {
+            failure.hint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to the bucket's keys")
+        } else {
+            failure
+        }
     })?;
     let age = ago(connect::now(), snapshot.time);
     output::line(&format!("downloaded snapshot {:.8} of the control plane, taken {age}", snapshot.id))?;
@@ -105,4 +112,9 @@ fn download(arguments: &RestoreArgs, key: Option<&RecoveryKey>, disk: &dyn Disk)
         output::line(&format!("warning: package {package} is corrupt and was left out; apply or push it again"))?;
     }
     Ok(state)
+}
+
+fn has_s3_keys() -> bool {
+    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    is_set("AWS_ACCESS_KEY_ID") && is_set("AWS_SECRET_ACCESS_KEY")
 }

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::apply;
+use crate::commands::backup::print_restore_hints;
 use crate::{connect, output, render};
 
 /// Inspects, drains, rolls back or removes nodes
@@ -65,7 +66,8 @@ enum NodeCommand {
     },
     /// Removes a node that is lost, or drained and empty
     ///
-    /// Replicas with volumes on it wait for their data until `icefield volume release`. The node joins again when its agent is restarted.
+    /// Replicas with volumes on it wait for their data until `icefield backup restore` or `icefield volume release`. The node joins again
+    /// when its agent is restarted.
     Remove {
         /// The node
         node: Name,
@@ -140,15 +142,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
 async fn confirm_waiting_replicas(client: &Client, node: &Name) -> Result<(), CommandError> {
     let volumes = client.volumes().await?.volumes;
     let attached = volumes.iter().filter(|volume| volume.node == *node && volume.state.is_attached());
-    let mut owners: Vec<String> = attached.map(|volume| volume.owner.to_string()).collect();
+    let mut owners: Vec<_> = attached.map(|volume| &volume.owner).collect();
     owners.dedup();
     if owners.is_empty() {
         return Ok(());
     }
+    print_restore_hints(client, &owners).await?;
     output::line(&format!(
         "{} will wait for the data on {node}; migrate it first with `icefield volume move`, or abandon it with `icefield volume \
          release`",
-        owners.join(", ")
+        owners.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     ))?;
     match apply::confirmed(&format!("Remove {node}?"))? {
         true => Ok(()),

@@ -13,6 +13,7 @@ use super::replica::volumes;
 use super::replica::volumes::{ExportArgs, VolumeImportArgs};
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::apply;
+use crate::commands::backup::print_restore_hints;
 use crate::commands::naming::full_name;
 use crate::{connect, output, render};
 
@@ -134,6 +135,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             VolumeCommand::Release { owner, yes } => {
                 let owner = &full_owner(&client, owner).await?;
                 if !yes {
+                    print_restore_hints(&client, &[owner]).await?;
                     require_confirmation(&format!("{owner} will start with no data. Continue?"))?;
                 }
                 client.release_volumes(owner).await?;

@@ -21,7 +21,7 @@ pub(super) fn start_tasks(state: &State, restore: &Restore, slots: &mut Slots<'_
             let is_same = other.restore.as_ref() == Some(key) && other.action == task.action;
             other.subject == task.subject && (is_same || matches!(other.action, BackupAction::Backup { .. }))
         };
-        if !slots.tasks().any(blocks) && slots.admit_urgent(&volume.node, &volume.owner) {
+        if !slots.tasks().any(blocks) && slots.admit_urgent(&volume.node, &volume.owner).is_ok() {
             slots.start(task);
         }
     }

@@ -20,8 +20,6 @@ pub(super) enum Obstacle {
     Failed(BackupFailure),
 }
 
-const NO_SLOT: Obstacle = Obstacle::Busy("other backups are running");
-
 /// Returns the task to start.
 pub(super) fn plan_task(
     state: &State,
@@ -55,9 +53,12 @@ pub(super) fn plan_task(
     let others = state.nodes.keys().take_while(|_| is_requested);
     let node = holders.chain(former).chain(others).find(|node| state.is_available(node));
     let node = node.ok_or_else(|| Obstacle::Unready("the volume's node is unavailable".into()))?;
-    let has_slot =
-        if is_exclusive { slots.admit(node, &subject.owner) } else { slots.admit_urgent(node, &subject.owner) };
-    if has_slot { Ok(new_task(subject, repository, node, action, now)) } else { Err(NO_SLOT) }
+    if is_exclusive {
+        slots.admit(node, &subject.owner)?;
+    } else {
+        slots.admit_urgent(node, &subject.owner)?;
+    }
+    Ok(new_task(subject, repository, node, action, now))
 }
 
 /// Returns a task that is not part of a restore.
@@ -104,9 +105,7 @@ fn plan_backup(
         .min_by_key(|(check, _, volume)| (check.is_err(), Some(&volume.node) == holder, Some(volume.id) != previous));
     let (check, owner, volume) = best.ok_or_else(no_policy)?;
     check?;
-    if !slots.admit(&volume.node, owner) {
-        return Err(NO_SLOT);
-    }
+    slots.admit(&volume.node, owner)?;
     let new_id = RepositoryId::derive(&(state.version, now, volume.id));
     let repository = targets::repository(state, record, active, &volume.node, new_id).map_err(Obstacle::Failed)?;
     let dump = owner.replica().zip(policy.dump.clone()).map(|(replica, dump)| PlannedDump { replica, dump });
@@ -150,9 +149,14 @@ fn check_volume(
     Ok(())
 }
 
-/// Returns the reason why no backup of `subject` can start.
-pub(crate) fn backup_waits_for(state: &State, seen: &Observations, subject: &BackupSubject) -> Option<String> {
-    match plan_task(state, seen, &Slots::new(state), subject, BackupKind::Backup, seen.last_tick()).err()? {
+/// Returns the reason why a task for `subject` cannot start.
+pub(crate) fn backup_waits_for(
+    state: &State,
+    seen: &Observations,
+    subject: &BackupSubject,
+    kind: BackupKind,
+) -> Option<String> {
+    match plan_task(state, seen, &Slots::new(state), subject, kind, seen.last_tick()).err()? {
         Obstacle::Busy(reason) => Some(reason.to_owned()),
         Obstacle::Unready(reason) => Some(reason),
         Obstacle::Failed(failure) => Some(failure.to_string()),

@@ -8,7 +8,10 @@ mod standby;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use icefield_api::{ClusterBackupKind, ClusterBackupRuns, ClusterBackupStatus, ClusterSnapshot, Line};
+use icefield_plan::RepositoryId;
 use icefield_secrets::KeyId;
 use icefield_spec::{Revision, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -22,6 +25,8 @@ pub struct ClusterBackupRecord {
     pub status: ClusterBackupStatus,
     /// The fingerprint of what the last good backup holds.
     contents: Option<Revision>,
+    /// The repositories outside the cluster in which a restore of the last good backup looks for the snapshots of volumes.
+    pub(crate) repositories: BTreeSet<RepositoryId>,
 }
 
 /// A backup or test restore that the leader runs.
@@ -36,6 +41,8 @@ pub struct ClusterBackupRun {
     requested: u64,
     /// The fingerprint of the state when it began.
     contents: Revision,
+    /// The volumes' current repositories outside the cluster when it began.
+    repositories: BTreeSet<RepositoryId>,
 }
 
 /// A change of the records of disaster recovery.
@@ -81,6 +88,7 @@ impl State {
                 if snapshot.is_some() {
                     record.status.latest = snapshot;
                     record.contents = Some(run.contents);
+                    record.repositories = run.repositories;
                 }
                 let runs = record.runs_mut(run.kind);
                 runs.served = run.requested.min(runs.requested);
@@ -100,7 +108,8 @@ impl State {
         if target.as_ref() != self.cluster_backup.as_ref().map(|record| &record.status.target) {
             let status =
                 target.map(|target| ClusterBackupStatus { target, since: at, ..ClusterBackupStatus::default() });
-            self.cluster_backup = status.map(|status| ClusterBackupRecord { status, contents: None });
+            self.cluster_backup =
+                status.map(|status| ClusterBackupRecord { status, contents: None, repositories: BTreeSet::new() });
         }
     }
 

@@ -5,6 +5,7 @@ use icefield_spec::{BackupTarget, Millis, Revision, Schedule, Timestamp};
 
 use super::ClusterBackupRun;
 use crate::State;
+use crate::count::count;
 use crate::state::ago;
 
 /// The minimum time between two backups that follow changes, and the first retry delay.
@@ -24,14 +25,25 @@ impl State {
         let record = self.cluster_backup.as_ref()?;
         let status = &record.status;
         let contents = self.irreplaceable_contents();
+        let external = || self.backups.records.values().filter_map(|volume| volume.external_repository());
         let run = |kind, applies_retention| {
             let requested = status.runs(kind).requested;
-            ClusterBackupRun { kind, applies_retention, target: status.target.clone(), requested, contents }
+            let target = status.target.clone();
+            ClusterBackupRun {
+                kind,
+                applies_retention,
+                target,
+                requested,
+                contents,
+                repositories: external().collect(),
+            }
         };
         let is_scheduled = status.latest.as_ref().is_none_or(|latest| has_fired(&policy.schedule, latest.time, now));
         let has_changed = record.contents != Some(contents)
             && status.backup.finished.is_none_or(|finished| now - finished >= MIN_INTERVAL);
-        let backup = is_due(&status.backup, is_scheduled || has_changed, now)
+        // This change is not batched, because a volume's backup is unconfirmed until then.
+        let has_new_repository = external().any(|id| !record.repositories.contains(&id));
+        let backup = is_due(&status.backup, is_scheduled || has_changed || has_new_repository, now)
             .then(|| run(ClusterBackupKind::Backup, is_due(&status.backup, is_scheduled, now)));
 
         let verified = status.verify.finished.unwrap_or(status.since);
@@ -74,6 +86,11 @@ impl State {
         if let Some(error) = &status.backup.error {
             let message = format!("the backup of the control plane to {} has failed: {error}", status.target);
             all.push(new(ConditionKind::BackupFailed, message).hint("`icefield cluster backup` retries it now"));
+        } else if let Some(latest) = status.latest.as_ref().filter(|latest| latest.missing_packages > 0) {
+            let packages = count(latest.missing_packages, "package");
+            let message = format!("the last backup of the control plane lacks {packages} that no server had");
+            let hint = "apply or push again to upload what is missing, then run `icefield cluster backup`";
+            all.push(new(ConditionKind::BackupFailed, message).hint(hint));
         }
         if let Some(error) = &status.verify.error {
             let message = format!("the test restore of the control plane from {} has failed: {error}", status.target);

@@ -27,7 +27,8 @@ fn apply_step(sample: &mut Sample, at: u64, step: DisasterRecoveryStep) {
 
 fn finish(sample: &mut Sample, at: u64, run: ClusterBackupRun, error: Option<&str>) {
     let is_taken = run.kind == ClusterBackupKind::Backup && error.is_none();
-    let snapshot = is_taken.then(|| ClusterSnapshot { id: "0123abcd".into(), time: time(at), bytes: 1 });
+    let snapshot =
+        is_taken.then(|| ClusterSnapshot { id: "0123abcd".into(), time: time(at), bytes: 1, missing_packages: 0 });
     let error = error.map(|error| error.to_owned().into());
     apply_step(sample, at, DisasterRecoveryStep::Finish { run, snapshot, error });
 }
@@ -71,6 +72,18 @@ fn a_run_does_not_cover_what_happens_after_it_began() {
         assert!(run_due(&mut sample, 2 * MINUTE, None).is_some());
         assert_eq!(run_due(&mut sample, 3 * MINUTE, None), None);
     }
+}
+
+#[test]
+fn missing_packages_alert_until_a_backup_is_complete() {
+    let mut sample = Sample::with(&["n1"], &backed_up("/a", "1"));
+    let run = sample.state.due_cluster_backup(time(MINUTE)).unwrap();
+    let snapshot = Some(ClusterSnapshot { id: "0123abcd".into(), time: time(MINUTE), bytes: 1, missing_packages: 2 });
+    apply_step(&mut sample, MINUTE, DisasterRecoveryStep::Finish { run, snapshot, error: None });
+    assert!(conditions(&sample, MINUTE).contains(&ConditionKind::BackupFailed));
+    assert_eq!(run_due(&mut sample, HOUR - 1, None), None, "retries would push out complete snapshots");
+    run_due(&mut sample, HOUR, None);
+    assert!(!conditions(&sample, HOUR).contains(&ConditionKind::BackupFailed));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::state::specs::precondition::format_duration;
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 pub enum BackupEvent {
     NewRepository { key: Name, id: RepositoryId },
-    RepositoryForgotten { key: Name, id: RepositoryId },
+    RepositoryForgotten { key: Name, id: RepositoryId, target: String },
     Finished { key: Name, kind: BackupKind, failure: Option<BackupFailure> },
     RestoreBegun { from: Option<VolumeOwner> },
     RestoreFailed { failure: BackupFailure },
@@ -22,9 +22,10 @@ impl BackupEvent {
     pub(super) fn message(&self) -> String {
         match self {
             Self::NewRepository { key, id } => format!("backups of volume {key:?} go to the new repository {id}"),
-            Self::RepositoryForgotten { key, id } => {
-                format!("volume {key:?} has had too many targets: {id} is no longer tracked, but its files remain")
-            }
+            Self::RepositoryForgotten { key, id, target } => format!(
+                "too many former repositories: {id} of volume {key:?} is no longer tracked; it remains on {target}, and restic can \
+                 read it with the recovery key"
+            ),
             Self::Finished { key, kind, failure: None } => format!("{kind} of volume {key:?} succeeded"),
             Self::Finished { key, kind, failure: Some(failure) } => {
                 format!("{kind} of volume {key:?} failed: {failure}")

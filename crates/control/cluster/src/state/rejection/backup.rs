@@ -29,7 +29,7 @@ pub enum BackupRejection {
     Replicated { owner: VolumeOwner },
     #[error("node {node} is lost, undeclared or has not joined; see `icefield status`")]
     NodeUnavailable { node: Name },
-    #[error("no available node can run {owner}; add one, or name one with --node to see why it does not fit")]
+    #[error("no available node can run {owner}; declare one, or name one with --node to see why it does not fit")]
     NoNode { owner: VolumeOwner },
     #[error(
         "{owner} must stay on {node} with the volumes of its group; restore it there, and then use `icefield volume move`"

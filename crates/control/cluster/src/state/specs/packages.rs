@@ -18,6 +18,18 @@ impl State {
             .collect()
     }
 
+    /// Returns the packages and closure manifests of kept revisions that the applied spec does not use.
+    pub fn rollback_packages(&self) -> BTreeSet<&StorePath> {
+        let applied = self.spec.as_deref().into_iter().flat_map(Spec::units);
+        let current: BTreeSet<&StorePath> = applied.flat_map(|(_, unit)| unit.run.paths()).collect();
+        self.kept_units()
+            .flat_map(|(_, unit)| unit.run.paths())
+            .filter(|path| !current.contains(path))
+            .map(|path| self.closures.get(path).map_or(path, |closure| &closure.manifest))
+            .filter(|path| path.is_package())
+            .collect()
+    }
+
     /// Returns the packages of current and kept revisions, each with the service or job that uses it. Some occur several times.
     pub fn used_packages(&self) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
         self.kept_units().flat_map(packages)
@@ -71,6 +83,7 @@ mod tests {
         let mut sample = Sample::with(&["n1"], &with("a"));
         sample.apply(&with("b"));
         assert_eq!(sample.state.packages(), BTreeSet::from([&path("a"), &path("b")]));
+        assert_eq!(sample.state.rollback_packages(), BTreeSet::from([&path("a")]));
         assert_eq!(packages_of(&with("c")), BTreeSet::from([&path("c")]));
         for number in 0..25 {
             sample.apply(&spec(&["n1"], &[("web", &number.to_string(), 1)]));

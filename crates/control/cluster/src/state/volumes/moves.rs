@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{CopyFailure, OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Epoch, NodeConfig, Preparation, VolumeFetch, VolumeId, VolumeSend};
-use icefield_spec::{Name, ReplicaIndex, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Usage, VolumeRecord};
@@ -241,7 +241,7 @@ impl State {
         };
         for owner in &owners {
             self.volumes.edit(owner, switch_copies);
-            self.reschedule_colocated_backups(owner, &to, at);
+            self.reschedule_colocated_backups(owner, &to, at, Millis::new(0));
         }
         for user in &users {
             self.record_former_holder(user, &from);

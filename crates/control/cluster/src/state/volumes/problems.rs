@@ -2,18 +2,22 @@
 
 use std::fmt;
 
-use icefield_api::{VolumeFault, VolumeOwner};
+use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
+use icefield_placement::ReplicaId;
 
 use super::VolumeRecord;
+use super::backups::{RepositoryRecord, target_node};
 use crate::State;
 
 /// A problem with an attached volume that needs an operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeProblem<'a> {
     /// The volume's owner.
     pub owner: &'a VolumeOwner,
     record: &'a VolumeRecord,
     cause: Cause<'a>,
+    /// The commands that lose less than a release of the volumes.
+    alternatives: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +36,59 @@ impl State {
 
     /// Returns the first problem with the volumes of `owner`.
     pub fn volume_problem<'a>(&'a self, owner: &'a VolumeOwner) -> Option<VolumeProblem<'a>> {
-        let problem = |record| Some(VolumeProblem { owner, record, cause: self.cause(owner, record)? });
-        self.volumes.attached(owner).find_map(problem)
+        let (record, cause) =
+            self.volumes.attached(owner).find_map(|record| Some((record, self.cause(owner, record)?)))?;
+        let alternatives = match cause {
+            Cause::Rival(_) => None,
+            Cause::Fault(_) | Cause::NodeUndeclared => self.restore_hint(owner),
+            Cause::NodeRemoved => self.recovery_hint(owner),
+        };
+        Some(VolumeProblem { owner, record, cause, alternatives })
+    }
+
+    /// Describes the commands that bring back data of `replica`, if the node with its volumes is unavailable.
+    pub(crate) fn replica_recovery_hint(&self, replica: &ReplicaId) -> Option<String> {
+        if self.is_available(self.pinned_to(replica)?) {
+            return None;
+        }
+        self.volume_owners(replica).iter().find_map(|owner| self.recovery_hint(owner))
+    }
+
+    fn recovery_hint(&self, owner: &VolumeOwner) -> Option<String> {
+        let hints: Vec<String> = self.restore_hint(owner).into_iter().chain(self.outdated_copy_hint(owner)).collect();
+        (!hints.is_empty()).then(|| hints.join(", or "))
+    }
+
+    /// Describes the command that restores `owner`, if it has a backup that is not gone with its node.
+    pub(crate) fn restore_hint(&self, owner: &VolumeOwner) -> Option<String> {
+        let home = self.volumes.pin(owner)?;
+        let has_survived = |repository: &RepositoryRecord| {
+            !repository.snapshots.is_empty()
+                && (target_node(&repository.target) != Some(home) || self.is_available(home))
+        };
+        let mut records = self.backups.of(owner);
+        records.retain(|(_, record)| record.own_repositories().any(has_survived));
+        let named = records.into_iter().find_map(|(subject, _)| match self.backed_up_volumes(subject).as_slice() {
+            [] => None,
+            [_] => Some(owner),
+            // A restore of a `replicated` volume would also roll back the intact replicas.
+            all if all.iter().any(|(_, copy)| copy.fault.is_none() && self.is_available(&copy.node)) => None,
+            _ => Some(&subject.owner),
+        })?;
+        Some(format!("`icefield backup restore {named}` restores its last backup"))
+    }
+
+    /// Describes the command that returns to the newest copy that a move has left behind, if the node of `owner` is unavailable.
+    pub(super) fn outdated_copy_hint(&self, owner: &VolumeOwner) -> Option<String> {
+        let current = self.volumes.attached(owner).find(|record| !self.is_available(&record.node))?;
+        let copies = self.volumes.of(owner).iter().filter(|copy| {
+            copy.id == current.id
+                && copy.orphan_reason() == Some(OrphanReason::Outdated)
+                && copy.fault != Some(VolumeFault::Missing)
+                && self.is_available(&copy.node)
+        });
+        let node = &copies.max_by_key(|copy| copy.epoch)?.node;
+        Some(format!("`icefield volume use {owner} {node} --allow-outdated` continues with an older copy"))
     }
 
     fn cause<'a>(&'a self, owner: &VolumeOwner, record: &'a VolumeRecord) -> Option<Cause<'a>> {
@@ -66,6 +121,10 @@ impl fmt::Display for VolumeProblem<'_> {
         let owner = self.owner;
         let VolumeRecord { id, key, node, epoch, .. } = self.record;
         let release = format!("`icefield volume release {owner}` abandons the data");
+        let ways_out = match &self.alternatives {
+            Some(alternatives) => format!("{alternatives}, or {release}"),
+            None => release.clone(),
+        };
         match self.cause {
             Cause::Rival(rival) => {
                 let other = &rival.node;
@@ -84,7 +143,7 @@ impl fmt::Display for VolumeProblem<'_> {
             Cause::Fault(fault) => {
                 write!(f, "the volume {key:?} of {owner} is unavailable on {node}: {fault}; ")?;
                 match fault {
-                    VolumeFault::Missing => write!(f, "mount or restore volumes/{id} there, or {release}"),
+                    VolumeFault::Missing => write!(f, "mount or restore volumes/{id} there, or {ways_out}"),
                     VolumeFault::SentTo(other) => {
                         write!(f, "bring {other} back; if the copy never arrived there, ")?;
                         write!(f, "`icefield volume use {owner} {node} --allow-outdated` continues with the original")
@@ -96,10 +155,13 @@ impl fmt::Display for VolumeProblem<'_> {
                 }
             }
             Cause::NodeRemoved => {
-                write!(f, "{owner} is waiting for its data on {node}, which was removed; rejoin the node, or {release}")
+                write!(
+                    f,
+                    "{owner} is waiting for its data on {node}, which was removed; rejoin the node, or {ways_out}"
+                )
             }
             Cause::NodeUndeclared => {
-                write!(f, "{owner} is waiting for its data on {node}, which is not declared; declare it, or {release}")
+                write!(f, "{owner} is waiting for its data on {node}, which is not declared; declare it, or {ways_out}")
             }
         }
     }

@@ -3,22 +3,26 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read as _};
 use std::process::Stdio;
+use std::time::Duration;
 
 use icefield_plan::{ReplicaId, VolumeId};
 use icefield_runtime::data::DataDir;
 use icefield_spec::expand_all;
 use rustix::fs::{Mode, fchmod};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 use super::DumpError;
 use crate::session::RunningReplica;
 
 /// The maximum number of stderr bytes in an error message.
 const MAX_STDERR: usize = 300;
+/// The interval between checks that a command still reads its input.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A command that runs in a replica as with `icefield exec`. It is terminated when its future is dropped, or the agent exits.
 pub(crate) struct ReplicaCommand {
@@ -73,13 +77,21 @@ impl ReplicaCommand {
         }
     }
 
-    /// Runs the command with the contents of `file` on its stdin.
-    pub(super) async fn write_input(mut self, mut file: File) -> Result<(), DumpError> {
+    /// Runs the command with the contents of `file` on its stdin. Terminates it if it reads nothing for `stall_timeout`.
+    pub(super) async fn write_input(mut self, mut file: File, stall_timeout: Duration) -> Result<(), DumpError> {
+        // Both descriptors share one offset.
+        let watched = tokio::fs::File::from_std(file.try_clone()?);
         let (stdin, mut input) = pipe()?;
         let mut unread = stdin.try_clone()?;
         self.shim.stdin(stdin).stdout(Stdio::null());
         let writing = spawn_blocking(move || io::copy(&mut file, &mut input));
-        self.run().await?;
+        tokio::select! {
+            exited = self.run() => exited?,
+            stalled = until_stalled(watched, stall_timeout) => {
+                stalled?;
+                return Err(DumpError::Stalled(stall_timeout));
+            }
+        }
         if spawn_blocking(move || unread.read(&mut [0])).await.map_err(io::Error::other)?? > 0 {
             return Err(DumpError::Unread);
         }
@@ -111,6 +123,21 @@ impl Drop for SessionShim {
     }
 }
 
+/// Returns once the offset of `file` has not changed for `timeout`.
+async fn until_stalled(mut file: tokio::fs::File, timeout: Duration) -> io::Result<()> {
+    let mut offset = 0;
+    let mut changed_at = Instant::now();
+    while changed_at.elapsed() < timeout {
+        sleep(STALL_CHECK_INTERVAL.min(timeout)).await;
+        let current = file.stream_position().await?;
+        if current != offset {
+            offset = current;
+            changed_at = Instant::now();
+        }
+    }
+    Ok(())
+}
+
 /// Creates a pipe that the replica's user can open again as `/dev/stdout`. Nobody else has a path to it.
 fn pipe() -> io::Result<(PipeReader, PipeWriter)> {
     let (reader, writer) = io::pipe()?;
@@ -127,4 +154,20 @@ async fn read_end(mut errors: Receiver) -> String {
         end.drain(..end.len().saturating_sub(MAX_STDERR));
     }
     String::from_utf8_lossy(&end).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_load_that_stops_reading_times_out() {
+        let dump = tempfile::tempfile().unwrap();
+        dump.set_len(16 << 20).unwrap();
+        let mut shim = Command::new("sleep");
+        shim.arg("60");
+        let command = ReplicaCommand { shim, program: "sleep".into(), is_in_vm: false };
+        let result = command.write_input(dump, Duration::from_millis(10)).await;
+        assert!(matches!(result, Err(DumpError::Stalled(_))), "{result:?}");
+    }
 }

@@ -31,6 +31,8 @@ use crate::volumes::VolumeHolds;
 /// The first and the longest delay after a failed load.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The time for which the first attempt may neither read its input nor exit.
+const INITIAL_STALL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// `load.json`: the record of a dump that has not been loaded completely.
 #[derive(Debug, Serialize, Deserialize)]
@@ -123,14 +125,19 @@ impl DumpLoads {
         }
     }
 
+    /// Returns the error of a replica's last failed attempt, as long as its dump is not loaded.
+    pub(crate) fn last_error(&self, id: &ReplicaId) -> Option<String> {
+        let mut own = self.loads.iter().filter(|((replica, _), _)| replica == id);
+        own.find_map(|(_, load)| load.last_error.lock().clone())
+    }
+
     /// Reports a replica whose dump is not loaded yet as not ready, whatever its health check says.
     pub(crate) fn withhold_readiness(&self, report: &mut ReplicaReport, spec: &LaunchSpec) {
         let is_pending = spec.incarnation.volumes.values().any(|id| self.pending.contains(id));
         if !is_pending || report.state != ReplicaState::Healthy {
             return;
         }
-        let mut own = self.loads.iter().filter(|((replica, _), _)| *replica == report.replica);
-        let error = own.find_map(|(_, load)| load.last_error.lock().clone());
+        let error = self.last_error(&report.replica);
         report.state = if error.is_some() { ReplicaState::Unhealthy } else { ReplicaState::Running };
         report.message = Some(Line::from(match error {
             Some(error) => format!("cannot load the restored dump, retrying: {error}"),
@@ -149,7 +156,12 @@ struct DumpLoader {
 impl DumpLoader {
     async fn run(self, last_error: Arc<Mutex<Option<String>>>) {
         let mut delay = MIN_RETRY_DELAY;
-        while let Err(error) = self.attempt().await {
+        let mut stall_timeout = INITIAL_STALL_TIMEOUT;
+        while let Err(error) = self.attempt(stall_timeout).await {
+            // Building a large index looks like a hang, so a fixed limit could make a dump impossible to load.
+            if matches!(error, DumpError::Stalled(_)) {
+                stall_timeout = stall_timeout.saturating_mul(2);
+            }
             tracing::error!(replica = %self.replica, %error, "cannot load the restored dump");
             *last_error.lock() = Some(error.to_string());
             self.holds.notify();
@@ -160,7 +172,7 @@ impl DumpLoader {
     }
 
     /// The record is read again after each wait, because an import discards it.
-    async fn attempt(&self) -> Result<(), DumpError> {
+    async fn attempt(&self, stall_timeout: Duration) -> Result<(), DumpError> {
         if self.on_disk(PendingLoad::read).await?.is_some_and(|pending| pending.has_started) {
             let hold = self.holds.hold(&self.replica, "emptying its volume, to load the restored dump again").await?;
             let start_over = move |volume: &VolumeDir| {
@@ -178,7 +190,8 @@ impl DumpLoader {
         let dump = self.on_disk(|volume| Handle::open(&volume.dump())?.read()).await?;
         tracing::info!(replica = %self.replica, "loading the restored dump");
         let dirs = self.holds.store().dirs();
-        ReplicaCommand::new(dirs, &self.shim, &self.replica, self.volume, &pending.command)?.write_input(dump).await?;
+        let command = ReplicaCommand::new(dirs, &self.shim, &self.replica, self.volume, &pending.command)?;
+        command.write_input(dump, stall_timeout).await?;
         self.on_disk(|volume| Ok(syncfs(File::open(volume.data())?)?)).await?;
         Ok(self.on_disk(discard_load).await?)
     }

@@ -6,6 +6,7 @@ mod store;
 
 use std::io;
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use icefield_archive::ExactUnpackError;
 use icefield_plan::ReplicaId;
@@ -32,6 +33,8 @@ pub(crate) enum DumpError {
     TrailingData,
     #[error("the command exited before the end of the dump; it must read all of stdin")]
     Unread,
+    #[error("the command has neither read its input nor exited for {} minutes", .0.as_secs() / 60)]
+    Stalled(Duration),
     #[error("the volume of a VM is a disk image, which cannot be restored from a tar archive; use dump(restore = …)")]
     TarInVm,
     #[error(transparent)]

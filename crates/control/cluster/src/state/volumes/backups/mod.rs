@@ -3,12 +3,14 @@
 //! The leader starts *tasks* (`reconcile::backups`). They reach agents in node configs, and their results return in heartbeats.
 //!
 //! - A repository's record outlives its volume, service and node. A new target gets a new repository, and the former ones stay readable.
+//!   `pruning` limits the records of deleted volumes.
 //! - The repository knows its snapshots. The list here is a cache, so a restore reads it again.
 //! - A restore writes new volumes, and replaces the previous ones only when all are complete and their users have stopped.
 //!
 //! `policies` follows the spec, `steps` and `restores` execute commands, and `sources` decides which snapshot a volume gets.
 
 mod policies;
+mod pruning;
 mod record;
 mod restores;
 mod sources;

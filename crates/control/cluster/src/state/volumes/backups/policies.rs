@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::VolumeOwner;
-use icefield_spec::{BackupPolicy, Name, ServiceName, Spec, Timestamp};
+use icefield_spec::{BackupPolicy, Millis, Name, ServiceName, Spec, Timestamp};
 
+use super::record::FIRST_BACKUP_DELAY;
 use super::{ActivePolicy, BackupSubject, RepositoryRecord, target_node};
 use crate::State;
 use crate::state::VolumeRecord;
@@ -60,12 +61,19 @@ impl State {
         }
         let namespace = if policy.target.is_some() { subject.owner.service.namespace() } else { None };
         let secrets_namespace = namespace.and_then(|namespace| Name::new(namespace).ok());
-        let active = ActivePolicy { policy: policy.clone(), target: target.clone(), secrets_namespace, since: at };
+        let active = ActivePolicy {
+            policy: policy.clone(),
+            target: target.clone(),
+            secrets_namespace,
+            since: at,
+            delay: FIRST_BACKUP_DELAY,
+        };
         let record = Arc::make_mut(self.backups.records.entry(subject).or_default());
         for repository in record.repositories.iter_mut().filter(|repository| repository.is_in(&active)) {
             repository.target = target.clone();
         }
         record.failures.clear();
+        record.earlier_deadline = record.expected_backup();
         record.active = Some(active);
     }
 
@@ -80,12 +88,13 @@ impl State {
         }
     }
 
-    /// Schedules a backup soon if `owner` has arrived on the node that stores its backups, which would be lost with the volumes.
+    /// Schedules a backup within `delay` if `owner` has arrived on the node that stores its backups, which would be lost with the volumes.
     pub(in crate::state::volumes) fn reschedule_colocated_backups(
         &mut self,
         owner: &VolumeOwner,
         node: &Name,
         at: Timestamp,
+        delay: Millis,
     ) {
         let mut records = self.backups.of(owner);
         records.retain(|(_, record)| {
@@ -93,8 +102,11 @@ impl State {
         });
         let subjects: Vec<BackupSubject> = records.into_iter().map(|(subject, _)| subject.clone()).collect();
         for subject in &subjects {
-            if let Some(active) = self.backups.record_mut(subject).and_then(|record| record.active.as_mut()) {
+            let Some(record) = self.backups.record_mut(subject) else { continue };
+            record.earlier_deadline = record.expected_backup();
+            if let Some(active) = &mut record.active {
                 active.since = at;
+                active.delay = delay;
             }
         }
     }

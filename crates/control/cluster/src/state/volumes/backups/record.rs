@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use icefield_api::{BackupFailure, BackupKind, BackupOutcome, BackupSnapshot, VolumeOwner};
+use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupOutcome, BackupSnapshot, VolumeOwner};
 use icefield_plan::RepositoryId;
 use icefield_spec::{BackupPolicy, BackupTarget, Dump, Millis, Name, Schedule, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,14 @@ use serde::{Deserialize, Serialize};
 const MINUTE: u64 = 60_000;
 
 /// The longest wait for the first backup under a new policy. It reveals a wrong target while its author is still around.
-const FIRST_BACKUP_DELAY: Millis = Millis::new(10 * MINUTE);
+pub(super) const FIRST_BACKUP_DELAY: Millis = Millis::new(10 * MINUTE);
 
 /// The number of times that the retry delay doubles: from a minute to about four hours.
 const MAX_BACKOFF_DOUBLINGS: u32 = 8;
+
+/// The number of attempts that may find a repository locked without an alert. The next is 31 minutes after the first, when the lock of
+/// a dead machine has expired.
+pub(super) const MAX_LOCKED_ATTEMPTS: u32 = 5;
 
 /// A volume as its backups know it. Unlike the volume's ID, this stays the same across restores.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,12 +49,14 @@ pub(crate) struct BackupRecord {
     /// The repositories. The last one is the *current* one: that of the last attempted backup.
     pub(crate) repositories: Vec<RepositoryRecord>,
     pub(crate) outcomes: BTreeMap<BackupKind, BackupOutcome>,
-    /// The last failure since the last success, with its time. A cancellation does not replace it.
+    /// The last failure since the last success, with its time. Neither a cancellation nor a recent lock counts.
     pub(crate) unresolved: BTreeMap<BackupKind, (Timestamp, BackupFailure)>,
     /// The number of consecutive failures.
     pub(crate) failures: BTreeMap<BackupKind, u32>,
     /// The time when the last good backup finished, by the servers' clock.
     pub(crate) succeeded: Option<Timestamp>,
+    /// The time at which a backup was expected before [`ActivePolicy::since`] last changed, unless one has succeeded since.
+    pub(crate) earlier_deadline: Option<Timestamp>,
 }
 
 /// A declared policy, with the defaults of the cluster applied.
@@ -61,10 +67,13 @@ pub(crate) struct ActivePolicy {
     pub(crate) secrets_namespace: Option<Name>,
     /// The time of the last change of the other fields, or of the volume's arrival on the node that stores its backups.
     pub(crate) since: Timestamp,
+    /// The longest wait for the first backup after `since`.
+    pub(crate) delay: Millis,
 }
 
 /// A restic repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct RepositoryRecord {
     /// The repository's ID.
     pub id: RepositoryId,
@@ -76,6 +85,8 @@ pub struct RepositoryRecord {
     pub initialized: bool,
     /// True if a task has found it missing, and none has read it since.
     pub missing: bool,
+    /// True if a restore or test restore has found it damaged, and no test restore has succeeded since.
+    pub damaged: bool,
     /// True if it belongs to an earlier service, whose name another has taken. Only a named snapshot is restored from it.
     pub superseded: bool,
     /// The commands of the last dump that needs loading, for restores after the policy has changed.
@@ -93,6 +104,7 @@ impl RepositoryRecord {
             secrets_namespace,
             initialized: false,
             missing: false,
+            damaged: false,
             superseded: false,
             dump: None,
             snapshots: Vec::new(),
@@ -118,6 +130,12 @@ impl BackupRecord {
         self.repositories.iter().find(|repository| repository.id == id)
     }
 
+    /// Returns the current repository if it has been created, and would survive the loss of all machines.
+    pub(crate) fn external_repository(&self) -> Option<RepositoryId> {
+        let current = self.repositories.last()?;
+        (current.initialized && target_node(&current.target).is_none()).then_some(current.id)
+    }
+
     /// Returns the snapshots of all repositories.
     pub(crate) fn snapshots(&self) -> impl Iterator<Item = (&RepositoryRecord, &BackupSnapshot)> {
         self.repositories.iter().flat_map(|repository| repository.snapshots.iter().map(move |one| (repository, one)))
@@ -141,7 +159,8 @@ impl BackupRecord {
 
     /// Returns the time at which the backup after the last good one was or is scheduled.
     pub(crate) fn expected_backup(&self) -> Option<Timestamp> {
-        self.backup_after(self.succeeded)
+        let scheduled = self.backup_after(self.succeeded)?;
+        Some(self.earlier_deadline.map_or(scheduled, |earlier| earlier.min(scheduled)))
     }
 
     /// Returns the time at which the next task of a kind is due, be it scheduled or a retry.
@@ -157,15 +176,19 @@ impl BackupRecord {
             BackupKind::List => return None,
         };
         let doublings = self.failures.get(&kind).map_or(0, |count| count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS));
-        let retry = self.failure(kind).and(last).map(|at| at + Millis::new(MINUTE << doublings));
+        let cause = self.outcomes.get(&kind).and_then(|outcome| outcome.failure.as_ref()).map(|failure| failure.cause);
+        if self.failure(kind).is_none() && cause != Some(BackupCause::Locked) {
+            return scheduled;
+        }
+        let retry = last.map(|at| at + Millis::new(MINUTE << doublings));
         scheduled.into_iter().chain(retry).min()
     }
 
     fn backup_after(&self, last: Option<Timestamp>) -> Option<Timestamp> {
-        let ActivePolicy { policy, since, .. } = self.active.as_ref()?;
+        let ActivePolicy { policy, since, delay, .. } = self.active.as_ref()?;
         match last.filter(|last| last >= since) {
             Some(last) => next_run(&policy.schedule, last),
-            None => next_run(&policy.schedule, *since).into_iter().chain([*since + FIRST_BACKUP_DELAY]).min(),
+            None => next_run(&policy.schedule, *since).into_iter().chain([*since + *delay]).min(),
         }
     }
 }

@@ -14,6 +14,7 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::record::FIRST_BACKUP_DELAY;
 use super::sources::ChosenSnapshot;
 use super::{BackupSubject, TaskRecord};
 use crate::state::event::EventBatch;
@@ -183,9 +184,13 @@ impl State {
         self.log_backup(at, &owner, BackupEvent::RestoreBegun { from: plan.request.from.clone() });
         let unlisted = plan.volumes.iter().map(|volume| volume.source.clone()).collect();
         let unwritten = plan.volumes.iter().map(|volume| volume.id).collect();
-        self.backups
-            .restores
-            .insert(owner, Restore { plan, since: at, unlisted, snapshots: BTreeMap::new(), unwritten });
+        let mut restore = Restore { plan, since: at, unlisted, snapshots: BTreeMap::new(), unwritten };
+        // The CLI has just listed the repositories for its preview. The download checks that the snapshots still exist.
+        if let Some(chosen) = self.pinned_snapshots(&restore.plan) {
+            restore.unlisted.clear();
+            restore.snapshots = restore.plan.volumes.iter().map(|volume| volume.id).zip(chosen).collect();
+        }
+        self.backups.restores.insert(owner, restore);
         Ok(())
     }
 
@@ -286,7 +291,8 @@ impl State {
     ) -> Vec<(ReplicaId, Name)> {
         let mut removed = Vec::new();
         for (owner, node) in &plan.nodes {
-            self.reschedule_colocated_backups(owner, node, at);
+            // A backup makes the restored data the newest snapshot, so the user gets time to check it.
+            self.reschedule_colocated_backups(owner, node, at, FIRST_BACKUP_DELAY);
             for user in self.placed_replicas(owner) {
                 let Some(from) = self.placed.get(&user).map(|assignment| assignment.node.clone()) else { continue };
                 // An attempt that was stopped cannot start again.

@@ -109,6 +109,15 @@ impl State {
         plan.volumes.iter().map(|volume| self.choose_snapshot(plan, volume, named)).collect()
     }
 
+    /// Returns the snapshots for `plan` if no listing could find better ones: it has the full ID of a known snapshot, and each volume has
+    /// one of that instant.
+    pub(super) fn pinned_snapshots(&self, plan: &RestorePlan) -> Option<Vec<ChosenSnapshot>> {
+        let id = plan.request.snapshot.as_deref()?;
+        let chosen = self.choose_snapshots(plan).ok()?;
+        let time = chosen.iter().find(|one| one.snapshot.id.as_str() == id)?.snapshot.time;
+        chosen.iter().all(|one| one.snapshot.time == time).then_some(chosen)
+    }
+
     /// Returns the times at which all volumes that are captured together with `source` have a snapshot: a database needs its log from the
     /// same instant. It is empty if there are none, or if the user has named a snapshot of one of these volumes.
     fn common_instants(&self, plan: &RestorePlan, source: &BackupSubject) -> BTreeSet<Timestamp> {
@@ -148,7 +157,9 @@ impl State {
         let (repository, snapshot) = found.ok_or_else(|| no_snapshot(format!("{source} has no snapshot")))?;
         let id = snapshot.id.short();
         if let Some(node) = target_node(&repository.target).filter(|node| !self.is_available(node)) {
-            let detail = format!("snapshot {id} is on {node}; bring that node back, or name another with --snapshot");
+            let copy = self.outdated_copy_hint(owner).map(|hint| format!("; {hint}")).unwrap_or_default();
+            let detail =
+                format!("snapshot {id} is on {node}; bring that node back, or name another with --snapshot{copy}");
             return Err(BackupFailure::new(BackupCause::Unreachable, detail));
         }
         let mut dump = None;

@@ -10,6 +10,7 @@ use icefield_plan::{BackupAction, BackupTaskId};
 use icefield_spec::{DumpFormat, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::record::MAX_LOCKED_ATTEMPTS;
 use super::{BackupSubject, RepositoryRecord, RestorePlan, TaskRecord};
 use crate::state::{BackupEvent, BackupRejection, Effect, EventDetails, Rejection, State};
 
@@ -110,6 +111,10 @@ impl State {
                     self.backups.requests.remove(&(task.subject.clone(), kind));
                 }
                 self.make_repository_current(at, &task);
+                // Only a new repository adds a lasting record.
+                if matches!(task.action, BackupAction::Backup { initialize: true, .. }) {
+                    self.prune_backup_records(at);
+                }
                 self.backups.tasks.insert(BackupTaskId::derive(&(version, &task)), *task);
             }
             BackupUpdate::Finish(id, result) => self.finish_backup_task(at, id, result),
@@ -186,7 +191,8 @@ impl State {
         };
         while repositories.len() >= MAX_REPOSITORIES {
             let least_useful = repositories.iter().position(|former| former.snapshots.is_empty()).unwrap_or(0);
-            events.push(BackupEvent::RepositoryForgotten { key: key(), id: repositories.remove(least_useful).id });
+            let RepositoryRecord { id, target, .. } = repositories.remove(least_useful);
+            events.push(BackupEvent::RepositoryForgotten { key: key(), id, target: target.to_string() });
         }
         if let Some(planned) = dump.as_ref().filter(|planned| planned.dump.format != DumpFormat::Tar) {
             current.dump = Some(planned.dump.clone());
@@ -224,11 +230,14 @@ impl State {
             Ok(snapshots) => {
                 repository.initialized = true;
                 repository.missing = false;
+                repository.damaged &= task.action != BackupAction::Verify;
                 repository.snapshots.clone_from(snapshots);
                 repository.snapshots.sort_by_key(|snapshot| Reverse(snapshot.time));
             }
             Err(failure) => {
-                repository.missing |= repository.initialized && failure.cause == BackupCause::RepositoryMissing
+                let reads_data = matches!(task.action, BackupAction::Verify | BackupAction::Restore { .. });
+                repository.damaged |= reads_data && failure.cause == BackupCause::Damaged;
+                repository.missing |= repository.initialized && failure.cause == BackupCause::RepositoryMissing;
             }
         }
     }
@@ -242,16 +251,18 @@ impl State {
     ) {
         let Some(record) = self.backups.record_mut(subject) else { return };
         if let Some(failure) = &failure {
-            if failure.cause != BackupCause::Cancelled {
-                record.unresolved.insert(kind, (at, failure.clone()));
-            }
             let count = record.failures.entry(kind).or_default();
             *count = count.saturating_add(1);
+            let may_expire = failure.cause == BackupCause::Locked && *count <= MAX_LOCKED_ATTEMPTS;
+            if failure.cause != BackupCause::Cancelled && !may_expire {
+                record.unresolved.insert(kind, (at, failure.clone()));
+            }
         } else {
             record.failures.remove(&kind);
             record.unresolved.remove(&kind);
             if kind == BackupKind::Backup {
                 record.succeeded = Some(at);
+                record.earlier_deadline = None;
             }
         }
         let cause = |failure: &Option<BackupFailure>| failure.as_ref().map(|failure| failure.cause);

@@ -1,0 +1,101 @@
+//! Limits the records of deleted volumes. A forgotten repository stays readable: its password derives from its ID and the recovery key.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use icefield_api::{BackupKind, VolumeOwner};
+use icefield_spec::{Name, Timestamp};
+
+use super::{BackupSubject, RepositoryRecord};
+use crate::State;
+use crate::state::BackupEvent;
+
+/// The maximum number of deleted volumes whose backups are remembered.
+const MAX_DELETED_VOLUMES: usize = 500;
+
+impl State {
+    /// Forgets the backups of deleted volumes beyond the limit, with an event for each repository.
+    pub(super) fn prune_backup_records(&mut self, at: Timestamp) {
+        for subject in self.excess_backup_records() {
+            let Some(record) = self.backups.records.remove(&subject) else { continue };
+            for RepositoryRecord { id, target, .. } in &record.repositories {
+                let key = subject.key.clone();
+                let event = BackupEvent::RepositoryForgotten { key, id: *id, target: target.to_string() };
+                self.log_backup(at, &subject.owner, event);
+            }
+        }
+    }
+
+    /// Chooses from the team that has the most, so that a busy team pushes out only its own: its branches first, and the oldest first.
+    fn excess_backup_records(&self) -> Vec<BackupSubject> {
+        let mut teams = BTreeMap::<_, Vec<_>>::new();
+        for (subject, record) in &self.backups.records {
+            if record.active.is_some() || self.has_copy_of(subject) || self.reads_backups_of(subject) {
+                continue;
+            }
+            let namespace = subject.owner.service.namespace().and_then(|namespace| Name::new(namespace).ok());
+            let team = namespace.as_ref().map(|own| self.team_of(own).unwrap_or(own.as_str()).to_owned());
+            let is_branch = team.as_deref() != subject.owner.service.namespace();
+            teams.entry(team).or_default().push((is_branch, Reverse(record.succeeded), subject));
+        }
+        let mut ranked = Vec::new();
+        for mut records in teams.into_values() {
+            records.sort_unstable();
+            ranked.extend(records.into_iter().enumerate());
+        }
+        ranked.sort_unstable();
+        ranked.into_iter().skip(MAX_DELETED_VOLUMES).map(|(_, (_, _, subject))| subject.clone()).collect()
+    }
+
+    /// Returns true if the volume exists, even as an orphan: removing services by mistake must not cost their backups.
+    fn has_copy_of(&self, BackupSubject { owner, key }: &BackupSubject) -> bool {
+        let has_key = |holder: &VolumeOwner| self.volumes.of(holder).iter().any(|volume| volume.key == *key);
+        has_key(owner) || self.volumes.owners_in(&owner.service).any(|other| other.overlaps(owner) && has_key(other))
+    }
+
+    fn reads_backups_of(&self, subject: &BackupSubject) -> bool {
+        let is_requested = |kind| self.backups.requests.contains(&(subject.clone(), kind));
+        let mut restored = self.backups.restores.values().flat_map(|restore| &restore.plan.volumes);
+        restored.any(|volume| volume.source == *subject)
+            || self.backups.tasks.values().any(|task| task.subject == *subject)
+            || is_requested(BackupKind::List)
+            || is_requested(BackupKind::Verify)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use icefield_plan::RepositoryId;
+    use icefield_spec::{BackupTarget, Quota, Spec};
+
+    use super::*;
+    use crate::state::BackupRecord;
+
+    #[test]
+    fn the_oldest_branch_of_the_busiest_team_is_forgotten_with_an_event() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let subject =
+            |namespace: &str| BackupSubject::new(&format!("{namespace}/db/0").parse().unwrap(), &name("data"));
+        let mut spec = Spec::empty(name("model"));
+        spec.namespaces.extend(["blog", "shop"].map(|team| (name(team), Quota::default())));
+        let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let branches = (0..MAX_DELETED_VOLUMES).map(|number| format!("shop-b{number}"));
+        for (millis, namespace) in (0_u64..).zip(["blog-old", "shop"].map(String::from).into_iter().chain(branches)) {
+            let target = BackupTarget::Directory { path: "/a".into() };
+            let record = BackupRecord {
+                repositories: vec![RepositoryRecord::new(RepositoryId::derive(&millis), target, None)],
+                succeeded: Some(Timestamp::from_millis(millis)),
+                ..BackupRecord::default()
+            };
+            state.backups.records.insert(subject(&namespace), Arc::new(record));
+        }
+        state.backups.requests.insert((subject("shop-b0"), BackupKind::List));
+
+        state.prune_backup_records(Timestamp::from_millis(1_000));
+        assert!(!state.backups.records.contains_key(&subject("shop-b1")));
+        assert_eq!(state.backups.records.len(), MAX_DELETED_VOLUMES + 1, "the one in use does not count");
+        assert_eq!(state.events_after(0).len(), 1);
+    }
+}
