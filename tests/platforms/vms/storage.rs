@@ -1,13 +1,13 @@
 //! Network volumes with Debian's Ceph, the kernel's NFS server, and the kernel's clients for both.
 
-use std::fs;
+use std::process::Command;
 
-use icefield_lab::{Ceph, Hosts, TestKernel, write_busybox_root};
+use icefield_lab::{Ceph, Hosts};
 
 use super::cluster::Cluster;
 use super::guest::Guest;
 use super::image::Image;
-use super::microvms::cache;
+use super::run;
 use crate::common::assert_has;
 
 const PACKAGES: &str = "kmod,systemd-sysv,udev,nftables,conntrack,wireguard-tools,iproute2,ceph-common,nfs-kernel-server,e2fsprogs,xfsprogs,qemu-system-x86";
@@ -121,26 +121,18 @@ fn network_volumes_follow_their_replicas_and_a_stale_node_cannot_write() {
     ceph.shell("rbd export data/raw - | cmp - raw");
 }
 
-/// Counts the boots on the disk of the guest's only volume.
-const INIT: &str = r#"#!/bin/sh
-mount -t ext4 /dev/vdd /mnt && echo >> /mnt/boots && sync && echo "boot $(wc -l < /mnt/boots)"
-echo icefield: ready
-exec sleep 1d
-"#;
-
 #[test]
 fn a_virtual_machine_on_ceph_survives_its_host() {
-    let kernel = TestKernel::cloud(cache());
     let mut fleet = StorageFleet::start();
     let environment = &fleet.cluster.environment;
-    fs::copy(&kernel.kernel, environment.path("kernel")).unwrap();
-    fs::copy(&kernel.initrd, environment.path("initrd")).unwrap();
-    write_busybox_root(&environment.path("root"), INIT);
+    let source = environment.write("boot_counter.c", include_str!("boot_counter.c"));
+    let flags = "-m32 -ffreestanding -nostdlib -static -fno-pie -fno-stack-protector -Wl,-Ttext-segment=0x100000";
+    run(Command::new("cc").args(flags.split(' ')).arg(source).arg("-o").arg(environment.path("kernel")));
+    environment.write("root/unused", "");
     fleet.apply(
         "service('vm', cpu = 1, memory = '128MiB', update = rolling(deadline = '1h'),
             volumes = {'data': rbd('data', 'vm', size = '1GiB', filesystem = 'xfs')},
-            run = microvm(kernel = 'kernel', initrd = 'initrd', root = directory('root'), boot_timeout = '20m',
-                cmdline = 'cryptomgr.notests mitigations=off'))",
+            run = microvm(kernel = 'kernel', root = directory('root'), boot_timeout = '10m'))",
     );
     let await_boot = |host: &Guest, number: u8| {
         let has = |test: &str| host.try_shell(&format!("sleep 5; {test}")).is_ok();
