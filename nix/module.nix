@@ -113,7 +113,7 @@ let
       }
       {
         # For the backups of the control plane.
-        path = with pkgs; [ openssh restic ];
+        path = with pkgs; [ lego openssh restic ];
         serviceConfig = {
           User = "icefield-server";
           # Only root may be able to read the token, and it may be gone.
@@ -165,7 +165,7 @@ let
       }
       {
         after = [ "icefield-server.service" ];
-        path = with pkgs; [ bash bubblewrap config.nix.package gitMinimal iproute2 slirp4netns util-linux ] ++ containerTools;
+        path = with pkgs; [ bash bubblewrap config.nix.package git-lfs gitMinimal iproute2 slirp4netns util-linux ] ++ containerTools;
         serviceConfig = {
           # An OOM kill of a build must not stop the endpoint.
           OOMPolicy = "continue";
@@ -189,7 +189,7 @@ let
       {
         path =
           with pkgs;
-          [ config.nix.package conntrack-tools iproute2 nftables openssh restic slirp4netns util-linux wireguard-tools ]
+          [ config.nix.package conntrack-tools iproute2 keepalived nftables openssh restic slirp4netns util-linux wireguard-tools ]
           # Every NixOS kernel has WireGuard, but a container has the kernel of its host.
           ++ lib.optional config.boot.isContainer wireguard-go
           ++ containerTools
@@ -229,6 +229,9 @@ let
       ++ lib.optionals (mayRun "agent") [ 7701 7702 7703 ]
       ++ lib.optionals (mayRun "git") [ 7722 7723 ];
     allowedUDPPorts = lib.optional (mayRun "agent") 7705;
+    # VRRP, for floating IPs.
+    extraInputRules = "meta l4proto 112 accept";
+    extraCommands = lib.optionalString (!config.networking.nftables.enable) "ip46tables -A nixos-fw -p 112 -j nixos-fw-accept";
     allowedTCPPortRanges = lib.optional (mayRun "agent") {
       from = lib.toInt (lib.head dynamicPorts);
       to = lib.toInt (lib.last dynamicPorts);

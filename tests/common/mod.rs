@@ -301,7 +301,10 @@ pub(crate) fn request_with(url: &str, method: &str, more: &str, body: &str) -> (
     use std::io::{Read, Write};
     let rest = url.strip_prefix("http://").unwrap();
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let Ok(mut stream) = std::net::TcpStream::connect(host) else { return (0, String::new()) };
+    // As in browsers and curl, the subdomains of localhost need no DNS.
+    let address =
+        host.split_once(".localhost:").map_or_else(|| host.to_owned(), |(_, port)| format!("127.0.0.1:{port}"));
+    let Ok(mut stream) = std::net::TcpStream::connect(address) else { return (0, String::new()) };
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let head = format!(
         "{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: application/json\r\n{more}Content-Length: {}\r\n\r\n",

@@ -4,6 +4,7 @@ mod access;
 mod changes;
 mod examples;
 mod failures;
+mod init;
 mod shutdown;
 
 use std::path::Path;

@@ -100,6 +100,9 @@ fn autoscaling_respects_bounds_and_manual_overrides() {
 fn check_rejects_invalid_autoscaling() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
+        (r#"auto(max = 2, idle = "1m")"#, "add min = 0"),
+        (r#"auto(min = 0, idle = "0s")"#, "from 1s to 24h"),
+        (r#"auto(min = 0, mode = "recommend")"#, "cannot scale to zero"),
         ("auto(min = 5, max = 2)", "must be from min (5)"),
         (r#"auto(max = 2, target = {"cpu": 70})"#, "write 0.7 for 70 %"),
         (r#"auto(max = 2, target = {"cpu": -1})"#, "invalid target"),

@@ -307,7 +307,15 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         network,
         mesh: _,
         declared_by: _,
+        stack_objectives,
+        ingress,
     } = spec;
+    for route in &ingress.routes {
+        if let Some(rejection) = &route.rejection {
+            findings.about(&route.service);
+            findings.differs("routes", format!("{}{} is not served: {rejection}", route.host, route.path));
+        }
+    }
     findings.about("");
     findings.differ([
         (
@@ -321,6 +329,7 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         (*policy != Default::default(), "placement()", "this setting is ignored on the target platform"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
         (network.is_some(), "network()", "the platform's own network is used"),
+        (!stack_objectives.is_empty(), "slo()", "services of other stacks are not measured"),
         (push.is_some(), "push()", "this setting is ignored on the target platform"),
         (telemetry.is_some(), "telemetry()", "nothing is exported, and no alerts are sent"),
     ]);

@@ -18,6 +18,7 @@
 mod app;
 mod client;
 mod fleet;
+mod gateways;
 mod machine;
 mod operation;
 mod recovery;
@@ -26,6 +27,7 @@ mod status;
 mod wait;
 mod watchdog;
 
+pub use gateways::GatewayFleet;
 pub use machine::{Machine, Network, Shell};
 pub use operation::{BackupFault, Operation, Target};
 pub use scenario::Scenario;

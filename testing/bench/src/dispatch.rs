@@ -2,8 +2,8 @@
 
 use crate::{
     Bench, Benchmark, Failure, abuse, activation, agent_idle, cache, compile, dev_start, dns, drivers, failover, files,
-    kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes,
-    replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic, volumes,
+    floating_ip, kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push,
+    raft_writes, replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic, volumes,
 };
 
 /// Runs the selected benchmark, and prints its report.
@@ -14,6 +14,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
         match &bench.benchmark {
             Benchmark::DevStart { runs } => print(common, &dev_start::measure(common, *runs)?),
             Benchmark::ReplicaKill { runs } => print(common, &replica_kill::measure(common, *runs).await?),
+            Benchmark::FloatingIp { runs } => print(common, &floating_ip::measure(common, *runs)?),
             Benchmark::NodeKill { runs } => print(common, &node_kill::measure(common, *runs).await?),
             Benchmark::Failover(arguments) => print(common, &failover::measure(common, *arguments)?),
             Benchmark::FailoverProgram => failover::serve(),

@@ -14,6 +14,7 @@ mod dns;
 mod drivers;
 mod failover;
 mod files;
+mod floating_ip;
 mod kubernetes_scheduler;
 mod leader_kill;
 mod logs;
@@ -95,6 +96,12 @@ enum Benchmark {
     NodeKill {
         /// Number of kills
         #[arg(long, default_value_t = 20)]
+        runs: usize,
+    },
+    /// Time from a gateway's power cut until its floating IP responds again: goal 3 s. Needs root, systemd-nspawn and keepalived
+    FloatingIp {
+        /// Number of power cuts
+        #[arg(long, default_value_t = 10)]
         runs: usize,
     },
     /// Failover under link failures and agent stalls, with nodes in network namespaces: goal p99 1 s, and no false alarm

@@ -6,6 +6,7 @@
 //! - [`resolver`] looks up the addresses of services, as a client of the cluster does.
 //! - [`reserve_port`] keeps a port for a server that starts later, or more than once.
 //! - [`S3Server`] is an object store, and [`Ceph`] a cluster for block devices.
+//! - [`Pebble`] is an ACME CA.
 //! - [`SmallDisk`] is a file system that a test can fill.
 //! - [`write_script`] writes programs that tests put in the place of real ones.
 //! - [`TestImage`] and [`TestRegistry`] supply containers; [`TestKernel`] and [`write_busybox_root`] supply microVMs.
@@ -24,6 +25,7 @@ mod hosts;
 mod images;
 mod loop_disk;
 mod machine;
+mod pebble;
 mod ports;
 pub mod require;
 pub mod resolver;
@@ -40,6 +42,7 @@ pub use hosts::Hosts;
 pub use images::{TestImage, TestRegistry};
 pub use loop_disk::LoopDisk;
 pub use machine::{Machine, Program};
+pub use pebble::{Pebble, PebbleOptions};
 pub use ports::reserve_port;
 pub use s3::S3Server;
 pub use script::write_script;

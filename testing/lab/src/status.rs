@@ -23,6 +23,7 @@ pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: Rollou
     };
     let healthy = states.iter().filter(|(state, _)| *state == Some(ReplicaState::Healthy)).count() as u32;
     let service = ServiceStatus {
+        floating_ip: None,
         auto: None,
         size: None,
         name: "web".parse().unwrap(),

@@ -149,6 +149,7 @@ impl Agent {
         Some(Heartbeat {
             link: Default::default(),
             network_error: None,
+            floating_ips: Vec::new(),
             clock: None,
             runaway_ppm: None,
             address: address.clone(),
@@ -166,6 +167,7 @@ impl Agent {
             foreign_ports: Vec::new(),
             killed: Vec::new(),
             archived_logs: Vec::new(),
+            demand: Vec::new(),
             boot: None,
             directory: None,
             copies,

@@ -12,7 +12,7 @@ use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
 /// A process that is killed when this value is dropped.
-struct Running(Child);
+pub(super) struct Running(pub(super) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {

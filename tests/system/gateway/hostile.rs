@@ -129,7 +129,7 @@ mod platforms {
         let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
         assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
         assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
-        // An upstream that upgrades to a protocol other than WebSocket would get requests that bypass routing.
+        // An upstream that upgrades to h2c would get requests that bypass routing.
         assert_eq!(
             gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status,
             502

@@ -2,8 +2,10 @@
 
 mod certificates;
 mod changes;
+mod differential;
 mod envoy;
 mod hostile;
+mod on_demand;
 mod routes;
 
 use std::io::{Read as _, Write as _};
@@ -132,7 +134,7 @@ impl Ingress {
             "GET /socket HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
             "\r\n\r\n",
         );
-        assert!(head.starts_with("HTTP/1.1 101") && head.contains("upgrade: websocket"), "{head}");
+        assert!(head.starts_with("HTTP/1.1 101") && head.to_lowercase().contains("upgrade: websocket"), "{head}");
         stream
     }
 }

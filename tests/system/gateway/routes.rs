@@ -220,9 +220,11 @@ fn check_rejects_invalid_routes() {
         (r#"[route("a.test", to = "web", request_headers = {"A": "b\r\nC: d"})]"#, "header A must be"),
         (r#"[route("a.test", to = "web", auth = basic_auth(secret("icefield-acme")))]"#, "reserved for the servers"),
         (r#"[route("*.a.test", to = "web")], tls = acme("a@a.test")"#, "requires the DNS-01 challenge"),
+        (r#"[route("a.test", to = "web", sticky = "always")]"#, "\"cookie\" or \"ip\""),
+        (r#"[route("a.test", to = "web")], idle_timeout = "0s""#, "must be from 1s to 24h"),
         (r#"[route("a.test", to = redirect("https://"))]"#, "is not a URL"),
         (r#"[route("a.test", to = "web", deny = ["::ffff:10.0.0.1"])]"#, "use the IPv4 address"),
-        ("[]", "0 routes"),
+        ("[]", "neither routes nor a domain"),
     ] {
         let file = declare(&environment, &format!("gateway(\"g\", routes = {arguments})"));
         let outcome = environment.run(["check", file.to_str().unwrap()]);

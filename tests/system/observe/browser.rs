@@ -1,11 +1,12 @@
 //! The dashboard in a real Chromium, driven by the scripts in `crates/control/dashboard/tests`.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
 use icefield_lab::require;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, Outcome, TestEnvironment, example};
 
 /// Runs a script with the command `icefield` of `environment`, and with further arguments.
@@ -44,6 +45,20 @@ fn users_log_in_get_their_roles_and_are_safe_from_tenant_xss() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
     run_script("users.mjs", &cluster.environment, &[&cluster.url("s1")]);
+}
+
+#[test]
+fn an_owner_sees_restarts_and_rolls_back_an_application_and_others_cannot() {
+    require::programs(&["chromium", "node", "openssl", "git", "bwrap", "slirp4netns", "restic", "python3", "curl"]);
+    let mut cluster = SecureCluster::start();
+    cluster.join(&["n1"]);
+    let server = cluster.url("s1");
+    let endpoint = cluster.address("git");
+    let data = cluster.data("s1").display().to_string();
+    let arguments = ["git", "serve", "--server", &server, "--https", &endpoint, "--data", &data];
+    cluster.spawn("git", arguments.map(Into::into).into());
+    wait_for("the git endpoint", || TcpStream::connect(&endpoint).is_ok());
+    run_script("application.mjs", &cluster.environment, &[&server, &endpoint]);
 }
 
 mod platforms {

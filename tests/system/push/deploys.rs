@@ -17,7 +17,11 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
         &format!("node(\"laptop\", cpu = 1, memory = \"1GiB\")\n{}", declaring(greeting)),
     )]);
     assert_has(&anna.push("shop", "-o dry-run main"), &["+ service shop/web", "nothing was changed"]);
-    assert_eq!((anna.branch("shop", "main"), cluster.status()["services"].as_array().unwrap().len()), (None, 0));
+    assert_eq!(
+        (anna.branch("shop", "main"), cluster.status()["services"].as_array().unwrap().len()),
+        (None, 1),
+        "only the gateway runs"
+    );
     let said = anna.push("shop", "main");
     assert_has(
         &said,
@@ -52,14 +56,14 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
         &anna.ssh(&[], "status").stdout,
         &[&format!("shop · commit {}", &good[..8]), "mark=-one", "shop-feature-x/web/0"],
     );
-    cluster.until("it is rolled out", |status| status["services"][1]["rollout"]["state"] == "done");
+    cluster.until("it is rolled out", |status| status["services"][2]["rollout"]["state"] == "done");
     assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is rolled back"]);
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
 
     anna.refused("shop", "-o force :main", "unknown push option");
     anna.refused("shop", ":main :feature/X", "-o confirm");
-    assert_eq!(cluster.status()["services"].as_array().unwrap().len(), 1, "only the environment is gone");
+    assert_eq!(cluster.status()["services"].as_array().unwrap().len(), 2, "only the environment is gone");
     anna.push("shop", "-o confirm :main");
     assert_has(&environment.ok(["git", "list"]), &["no repository"]);
     cluster.stop();

@@ -11,13 +11,13 @@ use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, output, request, service};
 
 /// A `git daemon` that serves a user's repository.
-struct Forge {
+pub(super) struct Forge {
     process: Child,
-    url: String,
+    pub(super) url: String,
 }
 
 impl Forge {
-    fn start(owner: &Pusher) -> Self {
+    pub(super) fn start(owner: &Pusher) -> Self {
         let port = icefield_lab::reserve_port().unwrap().port();
         let program = format!("{}/git-daemon", owner.ok(&["--exec-path"]));
         let mut daemon = std::process::Command::new(program);
@@ -42,26 +42,26 @@ impl Drop for Forge {
 }
 
 /// A GitOps source with its webhook.
-struct GitOpsFixture<'a> {
+pub(super) struct GitOpsFixture<'a> {
     cluster: &'a DevCluster<'a>,
     hook: String,
 }
 
 impl<'a> GitOpsFixture<'a> {
     /// Adds a GitOps source with such a long poll interval that only the webhook triggers syncs.
-    fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
+    pub(super) fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
         let said = cluster.environment.ok([&["gitops", url, "--interval", "1h"], more].concat());
         let path = said.split_whitespace().find(|word| word.starts_with("/hooks/")).unwrap();
         Self { cluster, hook: format!("http://127.0.0.1:{}{path}", cluster.running()["git"]["http"]) }
     }
 
-    fn report(&self) -> Value {
+    pub(super) fn report(&self) -> Value {
         self.cluster.environment.json(["gitops", "--json"])["sources"][0]["report"].clone()
     }
 
     /// Calls the webhook, expects the sync to finish with `outcome`, and returns its details.
     #[track_caller]
-    fn round(&self, outcome: &str) -> String {
+    pub(super) fn round(&self, outcome: &str) -> String {
         let before = self.report();
         let start = Instant::now();
         assert_eq!(request(&self.hook, "POST", "{}").0, 202);

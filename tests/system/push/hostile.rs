@@ -69,7 +69,7 @@ fn hostile_repositories_are_refused() {
 
     let good = commit(&tree(&eve, &[("100644", "icefield.star", &blob(""))]));
     eve.refused("shop", &format!("{good}:refs/heads/--upload-pack=x"), "a branch name must");
-    eve.refused("shop", &format!("{good}:refs/tags/v1 {good}:refs/replace/{good}"), "only branches");
+    eve.refused("shop", &format!("{good}:refs/notes/x {good}:refs/replace/{good}"), "only branches");
     eve.refused("../../etc", &format!("{good}:refs/heads/main"), "invalid repository name");
     let pack = eve
         .command(&["-c", &format!("alias.pack=!echo {good} | git pack-objects -q --revs --stdout"), "pack"])

@@ -5,6 +5,7 @@ mod deploys;
 mod gitops;
 mod hostile;
 mod lost_packs;
+mod repositories;
 mod teams;
 
 use crate::common::assert_has;

@@ -6,6 +6,7 @@ mod fuzz;
 mod network;
 mod node;
 mod reads;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -63,6 +63,7 @@ impl Compiler<'_> {
             metrics: _,
             deadline: _,
             deadline_from: _,
+            routes: _,
             objectives: _,
             gateway: _,
             dns: _,
@@ -238,13 +239,13 @@ impl Compiler<'_> {
     }
 
     fn autoscaler(&mut self, name: &ServiceName, scaled: &ObjectId, autoscale: &Autoscale, unit: &icefield_spec::Unit) {
-        let Autoscale { min, max, target, scale_down_delay, learn, day: _, recommend: _ } = autoscale;
+        let Autoscale { min, max, idle, target, scale_down_delay, learn, day: _, recommend: _ } = autoscale;
         let is_own = target.requests.is_some() || target.latency.is_some() || target.slo.is_some();
         self.findings.differ([
             (*learn, "auto(learn)", "scaling is reactive, without forecasts"),
             (is_own, "auto(target)", "request, latency and SLO targets are not supported; CPU is used instead"),
             (!target.metrics.is_empty(), "auto(target)", "custom metrics need an adapter for custom.metrics.k8s.io"),
-            (*min == 0, "auto(min)", "scale-to-zero is not supported; one replica always runs"),
+            (idle.is_some(), "auto(min)", "scale-to-zero is not supported; one replica always runs"),
             (unit.cpu.millis() == 0, "auto(target)", "CPU utilization cannot be measured without a CPU request"),
         ]);
         let cpu = target.cpu.or((is_own || target.metrics.is_empty()).then_some(Autoscale::CPU)).map(|share| {

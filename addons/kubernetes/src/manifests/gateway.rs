@@ -20,13 +20,28 @@ fn parent(gateway: &ServiceName, listener: &str) -> Value {
 
 impl Compiler<'_> {
     pub(super) fn gateway(&mut self, name: &ServiceName, gateway: &Gateway) {
-        let Gateway { routes, streams, tls, allow_http, trusted_proxies, connections, access_log: _ } = gateway;
+        let Gateway {
+            routes,
+            streams,
+            tls,
+            allow_http,
+            trusted_proxies,
+            floating_ip,
+            connections,
+            idle_timeout,
+            send_timeout,
+            access_log: _,
+            domain: _,
+        } = gateway;
         let class = self.options.gateway_class.clone();
         self.findings.differs(
             "gateway()",
             format!("proxies, their placement and access logs are managed by GatewayClass {class}"),
         );
         self.findings.differ([
+            (floating_ip.is_some(), "floating_ip", "the GatewayClass assigns the address instead"),
+            (idle_timeout.is_some(), "idle_timeout", "the GatewayClass's settings apply instead"),
+            (send_timeout.is_some(), "send_timeout", "the GatewayClass's settings apply instead"),
             (!trusted_proxies.is_empty(), "trusted_proxies", "the GatewayClass's settings apply instead"),
             (
                 *connections != Gateway::DEFAULT_MAX_CONNECTIONS,
@@ -127,12 +142,14 @@ impl Compiler<'_> {
             auth,
             compress,
             fallback,
+            sticky,
         } = route;
         self.reject_access_control(clients.is_open() && auth.is_none());
         self.findings.differ([
             (*http2, "route(http2)", "only applies to ports named grpc"),
             (max_body.is_some(), "route(max_body)", "request body size is NOT LIMITED"),
             (rate_limit.is_some(), "route(rate_limit)", "requests are NOT RATE LIMITED"),
+            (sticky.is_some(), "route(sticky)", "clients are NOT KEPT on one replica"),
             (*compress, "route(compress)", "responses are not compressed"),
             (fallback.is_some(), "route(fallback)", "the gateway returns an error when no replica is available"),
             (timeout.is_some(), "route(timeout)", "applies to the whole response, not just its headers"),
@@ -239,7 +256,7 @@ impl Compiler<'_> {
                     AcmeChallenge::TlsAlpn => self.findings.differs("acme(challenge)", "cert-manager uses HTTP-01"),
                     AcmeChallenge::Dns(_) => self.findings.reject(
                         "acme(dns)",
-                        "DNS hook commands are not supported; provide the certificate as a secret",
+                        "the providers of lego are not translated; provide the certificate as a secret",
                     ),
                 }
                 let solver =

@@ -258,6 +258,8 @@ impl Compiler<'_> {
             taints: _,
             volumes: _,
             privileged: _,
+            domains: _,
+            ports: _,
         } = quota;
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());

@@ -183,6 +183,7 @@ impl JobWriter<'_> {
                 "the backoff is constant, and a replica that exhausts its attempts is rescheduled",
             ),
             (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
+            (service.idle_timeout().is_some(), "auto(min)", "scale-to-zero is not supported; one replica always runs"),
             (
                 service.dns != ServiceDns::default(),
                 "aliases, headless, route_unready, virtual_ports",

@@ -16,8 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::Layout;
 
 /// The fleet of `icefield dev --push` without a file.
-const FLEET: &str =
-    "cluster(\"dev\")\npool(\"node\", count = 2, cpu = 8, memory = \"8GiB\", resources = {\"disk\": \"100GiB\"})\n";
+const FLEET: &str = r#"cluster("dev")
+pool("node", count = 2, cpu = 8, memory = "8GiB", resources = {"disk": "100GiB"})
+gateway("dev-gateway", domain = "localhost", http = 7780, on = {"node": "node-1"})
+"#;
 
 /// The options of a dev cluster's git endpoint.
 #[derive(Debug, Clone)]

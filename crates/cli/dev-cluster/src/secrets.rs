@@ -63,8 +63,7 @@ impl DevSecrets {
         let jobs = spec.jobs.values().map(|job| (&job.namespace, &job.unit));
         let of_units = services.chain(jobs).map(|(namespace, unit)| (namespace, unit.secret_names()));
         let of_sinks = spec.log_sinks.values().map(|sink| (&sink.namespace, sink.secret_names()));
-        let of_gateways =
-            spec.services.values().filter_map(|own| Some((&own.namespace, own.gateway.as_ref()?.secret_names())));
+        let of_gateways = spec.services.values().map(|own| (&own.namespace, own.ingress_secrets()));
         let named = of_units
             .chain(of_sinks)
             .chain(of_gateways)

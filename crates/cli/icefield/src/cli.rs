@@ -43,6 +43,7 @@ impl Cli {
         let cluster = &self.cluster;
         match self.command {
             Command::Dev(arguments) => commands::dev::run(arguments),
+            Command::Init(arguments) => commands::init::run(&arguments),
             Command::Check(arguments) => commands::check::run(&arguments),
             Command::Docs(arguments) => commands::docs::run(&arguments, &Self::command()),
             Command::Library(arguments) => commands::library::run(&arguments),
@@ -62,6 +63,7 @@ impl Cli {
             Command::Events(arguments) => commands::events::run(cluster, &arguments),
             Command::Plan(arguments) => commands::plan::run(cluster, &arguments),
             Command::Apply(arguments) => commands::apply::run(cluster, &arguments),
+            Command::Route(arguments) => commands::route::run(cluster, &arguments),
             Command::Stack(arguments) => commands::stack::run(cluster, &arguments),
             Command::Gitops(arguments) => commands::gitops::run(cluster, &arguments),
             Command::Git(arguments) => commands::git::run(cluster, arguments),
@@ -92,6 +94,7 @@ impl Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(commands::init::InitArgs),
     Dev(commands::dev::DevArgs),
     Check(commands::check::CheckArgs),
     Docs(commands::docs::DocsArgs),
@@ -111,6 +114,7 @@ pub(crate) enum Command {
     Events(commands::events::EventsArgs),
     Plan(commands::plan::PlanArgs),
     Apply(commands::apply::ApplyArgs),
+    Route(commands::route::RouteArgs),
     Stack(commands::stack::StacksArgs),
     Gitops(commands::gitops::GitopsArgs),
     Git(commands::git::GitArgs),

@@ -8,9 +8,12 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("Inspect and debug", &["status", "logs", "events", "explain", "top", "dashboard", "exec", "cp", "port-forward"]),
     (
         "Manage",
-        &["service", "job", "secret", "volume", "backup", "stack", "gitops", "node", "machine", "cluster", "auth"],
+        &[
+            "service", "job", "route", "secret", "volume", "backup", "stack", "gitops", "node", "machine", "cluster",
+            "auth",
+        ],
     ),
-    ("Setup", &["login", "install", "server", "agent", "cache", "git"]),
+    ("Setup", &["init", "login", "install", "server", "agent", "cache", "git"]),
     ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];

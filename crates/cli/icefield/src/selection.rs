@@ -119,7 +119,7 @@ fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
 fn untouched(applied: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
     let applied = without_builds(applied.clone());
-    let file = without_builds(file.clone().resolve().into_spec());
+    let file = without_builds(file.clone().resolve().into_spec().into_stack(None));
     let all = applied.services.keys().chain(applied.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
     let differs = |name: &&ServiceName| {
         applied.services.get(*name) != file.services.get(*name) || applied.jobs.get(*name) != file.jobs.get(*name)

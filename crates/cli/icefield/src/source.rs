@@ -72,7 +72,7 @@ impl Source {
         }
         if metadata.is_dir() && !path.exists() {
             return Err(CommandError::new(format!("{} is a directory without {ROOT_FILE}", given.display()))
-                .hint("pass a file, or a directory that contains one"));
+                .hint("pass a file, or a directory that contains one; `icefield init` writes one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
         Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None, compose: None })
@@ -146,6 +146,7 @@ impl Source {
         let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let request = Request {
             directory: self.directory().to_path_buf(),
+            subdirectory: icefield_command::environment::path_in_repository(self.directory()),
             overlay: self.text.iter().map(|text| (file_name.clone(), text.clone())).collect(),
             root: file_name,
             vars: self.variables.clone(),
@@ -154,7 +155,7 @@ impl Source {
         };
         let mut worker = Command::new(icefield_command::environment::own_binary());
         worker.arg("eval-worker");
-        let Evaluation { spec, infrastructure, diagnostics, notes, files } = evaluate_isolated(worker, &request);
+        let Evaluation { spec, infrastructure, diagnostics, notes, files, .. } = evaluate_isolated(worker, &request);
         for note in notes {
             output::print_to_stderr(&format!("{note}\n"));
         }

@@ -35,6 +35,7 @@ fn try_evaluate(
     let is_team = team.is_some();
     let request = Request {
         directory: directory.path().into(),
+        subdirectory: String::new(),
         root,
         overlay: Default::default(),
         vars: Default::default(),

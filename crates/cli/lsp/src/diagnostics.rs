@@ -89,6 +89,7 @@ impl Checker {
             .filter_map(|(path, document)| Some((relative(path, directory)?.to_owned(), document.text.to_string())));
         let request = Request {
             directory: directory.to_owned(),
+            subdirectory: icefield_command::environment::path_in_repository(directory),
             root: root.to_owned(),
             overlay: overlay.collect(),
             vars: self.vars.clone(),

@@ -1,7 +1,7 @@
 //! The user's environment. This is the only library module that reads environment variables; an empty one counts as unset.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,6 +18,29 @@ pub fn user_state_dir() -> Result<PathBuf, CommandError> {
         .ok_or_else(|| {
             CommandError::new("neither ICEFIELD_HOME nor HOME is set").hint("set ICEFIELD_HOME to a directory")
         })
+}
+
+/// Returns the root of the repository around the canonical path `directory`, or `directory` if there is none. A project may use the files
+/// below it. `$ICEFIELD_REPOSITORY` names the root of a checkout without `.git`.
+pub fn repository_root(directory: &Path) -> &Path {
+    let named = variable("ICEFIELD_REPOSITORY").and_then(|root| std::fs::canonicalize(root).ok());
+    let home = variable("HOME").and_then(|home| std::fs::canonicalize(home).ok());
+    for ancestor in directory.ancestors() {
+        // Otherwise a repository of dotfiles would open the user's keys to every downloaded project.
+        if home.as_ref().is_some_and(|home| home.starts_with(ancestor)) {
+            break;
+        }
+        if named.as_deref() == Some(ancestor) || ancestor.join(".git").exists() {
+            return ancestor;
+        }
+    }
+    directory
+}
+
+/// Returns the path of `directory` relative to its [`repository_root`].
+pub fn path_in_repository(directory: &Path) -> String {
+    let Ok(directory) = directory.canonicalize() else { return String::new() };
+    directory.strip_prefix(repository_root(&directory)).map(|path| path.display().to_string()).unwrap_or_default()
 }
 
 /// Returns the value of an environment variable.

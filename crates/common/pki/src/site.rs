@@ -17,6 +17,8 @@ pub struct SiteCertificate {
     pub key: Arc<CertifiedKey>,
     /// The DNS names of the leaf certificate, in lower case.
     pub names: Vec<String>,
+    /// The issuer's organization and common name.
+    pub issuer: String,
     /// The start of the certificate's validity period.
     pub not_before: Timestamp,
     /// The end of the certificate's validity period.
@@ -58,15 +60,22 @@ impl SiteCertificate {
                 GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
                 _ => None,
             });
-        let time = |time: ASN1Time| Timestamp::from_millis(u64::try_from(time.timestamp()).unwrap_or(0) * 1_000);
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| SiteCertificateError::NoKey)?;
         let key = CertifiedKey::from_der(chain.clone(), key, &ring::default_provider());
+        let issuer = leaf.issuer().iter_organization().chain(leaf.issuer().iter_common_name());
+        let issuer: Vec<&str> = issuer.filter_map(|part| part.as_str().ok()).collect();
         Ok(Self {
             key: Arc::new(key.map_err(|_| SiteCertificateError::OtherKey)?),
             names: names.collect(),
-            not_before: time(leaf.validity().not_before),
-            not_after: time(leaf.validity().not_after),
+            issuer: issuer.join(" "),
+            not_before: timestamp(leaf.validity().not_before),
+            not_after: timestamp(leaf.validity().not_after),
         })
+    }
+
+    /// Returns true if one of the certificate's names matches `host`.
+    pub fn covers(&self, host: &str) -> bool {
+        covering_names(host).iter().any(|name| self.names.contains(name))
     }
 
     /// Checks that the certificate is valid at `now`.
@@ -88,4 +97,20 @@ impl SiteCertificate {
         const TWO_WEEKS: Millis = Millis::new(14 * 24 * 3_600_000);
         self.not_after - now < TWO_WEEKS.min((self.not_after - self.not_before) / 6)
     }
+}
+
+/// Returns the end of the validity period of a certificate in DER; `None` if it is malformed.
+pub fn certificate_expiry(der: &[u8]) -> Option<Timestamp> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    Some(timestamp(certificate.validity().not_after))
+}
+
+fn timestamp(time: ASN1Time) -> Timestamp {
+    Timestamp::from_millis(u64::try_from(time.timestamp()).unwrap_or(0) * 1_000)
+}
+
+/// Returns the certificate names that match `host`: its own, and then the wildcard of its parent.
+pub fn covering_names(host: &str) -> Vec<String> {
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    std::iter::once(host.to_owned()).chain(wildcard).collect()
 }

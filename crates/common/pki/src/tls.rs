@@ -4,6 +4,7 @@ mod client;
 mod explain;
 mod joining;
 mod server;
+mod unverified;
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ pub use client::{ExpectedPeer, client_config, client_config_with};
 pub use explain::explain;
 pub use joining::{clockless_config, joining_config};
 pub use server::server_config;
+pub use unverified::unverified_config;
 
 pub(crate) const TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 pub(crate) const TLS13_IS_SUPPORTED: &str = "ring's provider has cipher suites for TLS 1.3";

@@ -11,11 +11,8 @@ export const session = {
   onUnauthorized: () => {},
 };
 
-/** Returns true if the caller may change a service; without a name, any service. */
-export function mayChange(service) {
-  const { role, namespaces } = session.caller;
-  return role !== "viewer" && (!service || !namespaces.length || namespaces.some((namespace) => service.startsWith(`${namespace}/`)));
-}
+/** Returns true if the caller may change what it sees. The servers show a user with namespaces nothing outside them. */
+export const mayChange = () => session.caller.role !== "viewer";
 
 /** Sends a request, with `body` as JSON if there is one. Throws an error with the server's message, `details` and `status`. */
 export async function request(path, { body, signal = AbortSignal.timeout(70_000) } = {}) {
@@ -30,6 +27,7 @@ export async function request(path, { body, signal = AbortSignal.timeout(70_000)
 
 export const call = async (path, options) => (await request(path, options)).json();
 export const servicePath = (name) => `services/${encodeURIComponent(name.replace("/", "."))}`;
+export const stackPath = (name) => `stacks/${encodeURIComponent(name)}`;
 
 /** Waits for `millis`, or until `signal` is aborted. */
 export const pause = (millis, signal) => new Promise((resolve) => {

@@ -4,6 +4,8 @@ import { call, follow, live, mayChange, session, watch } from "./api.js";
 import { fill, h } from "./dom.js";
 import * as format from "./format.js";
 import { activityPage } from "./activity.js";
+import { applicationPage } from "./application.js";
+import { applicationsPage } from "./applications.js";
 import { finishLogin, loginPage } from "./login.js";
 import { nodePage } from "./node.js";
 import { objectivesPage } from "./objectives.js";
@@ -16,9 +18,11 @@ const [header, main, notice] = ["header", "main", "#notice"].map((selector) => d
 /** The pages by the first part of their address, each with its title in the navigation if it has one. */
 const PAGES = new Map([
   ["", [overviewPage, "Overview"]],
+  ["applications", [applicationsPage, "Applications"]],
   ["slos", [objectivesPage, "SLOs"]],
   ["activity", [activityPage, "Activity"]],
   ["plan", [planPage, "Plan"]],
+  ["application", [applicationPage]],
   ["service", [servicePage]],
   ["node", [nodePage]],
 ]);

@@ -53,9 +53,9 @@ export const tiles = (stats) => h("dl.tiles", stats.filter(Boolean).map(([label,
   h("div.card", h("dt", label), h(`dd.value.${tone}`, value), note && h("dd.soft", [note]))));
 
 const TONES = {
-  good: ["healthy", "ready", "done", "completed"],
+  good: ["healthy", "ready", "done", "completed", "valid"],
   bad: ["failed", "crash-loop", "unhealthy", "lost", "page"],
-  warn: ["suspect", "rolling-back", "rolled-back", "pending", "undeclared", "ticket", "paused"],
+  warn: ["suspect", "rolling-back", "rolled-back", "pending", "undeclared", "ticket", "paused", "self-signed"],
   soft: ["superseded", "cordoned", "unknown"],
 };
 
@@ -63,6 +63,8 @@ const TONES = {
 export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "busy";
 export const pill = (state, text = state.replace("-", " ")) => h(`span.pill.${tone(state)}`, text);
 export const alertPill = (severity) => pill(severity, severity === "page" ? "page" : "ticket");
+export const healthPill = ({ asleep, healthy, desired }) =>
+  pill(healthy < desired ? "pending" : "healthy", asleep ? "asleep" : `${healthy} of ${desired} healthy`);
 export const serviceLink = (name) => h("a", { href: `#/service/${name}` }, name);
 export const nodeLink = (name) => h("a", { href: `#/node/${name}` }, name);
 
@@ -76,4 +78,14 @@ export function confirmed(action, ...explanation) {
     document.body.append(dialog);
     dialog.showModal();
   });
+}
+
+/** Runs `work`, and shows the text that it returns, or its error, in `output`. */
+export async function showOutcome(output, work) {
+  fill(output);
+  try {
+    fill(output, await work());
+  } catch (error) {
+    fill(output, [error.message, ...error.details ?? []].map((line) => h("p.bad", line)));
+  }
 }

@@ -8,6 +8,8 @@ export const count = (value, noun) => `${whole(value)} ${noun}${value === 1 ? ""
 export const cores = (value) => number(Math.round(value * 1e4) / 1e4);
 export const rate = (value) => `${number(value)}/s`;
 export const revision = (hash) => hash?.slice(0, 10) ?? "";
+export const commit = (id) => id.slice(0, 8);
+export const volumeOwner = ({ shared, service, index }) => `${shared ? "shared:" : ""}${service}${index == null ? "" : `/${index}`}`;
 
 /** Formats a ratio from 0 to 1. Near 100 % it is truncated instead of rounded, so that 99.9999 % does not look perfect. */
 export const percent = (share) => `${share > 0.99 ? Math.floor(share * 1e5 + 1e-6) / 1e3 : number(share * 100)}%`;
@@ -34,3 +36,6 @@ const calendar = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "shor
 
 /** Writes a time in milliseconds since 1970, with its date unless it is within half a day. */
 export const time = (millis) => (Math.abs(Date.now() - millis) < 43_200_000 ? clock : calendar).format(millis);
+
+export const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" }).format;
+export const ago = (millis) => `${seconds(Math.max(Math.round((Date.now() - millis) / 1000), 1))} ago`;

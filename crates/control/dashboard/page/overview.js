@@ -7,7 +7,7 @@ import { alertPill, bar, card, fill, h, nodeLink, pill, serviceLink, table, tile
 import { fleet } from "./fleet.js";
 import * as format from "./format.js";
 
-/** The maximum number offindings and services that are listed, and the use in percent from which something is about to run out. */
+/** The maximum number of findings and services that are listed, and the use in percent from which something is about to run out. */
 const [FINDINGS, SERVICES, FULL] = [6, 50, 90];
 const URGENCY = ["bad", "warn", "busy"];
 
@@ -28,7 +28,7 @@ export function findings({ desired, healthy, rollout, problem, errors, alert }) 
 export const findingList = (found) => h("ul.findings", found.map(([tone, ...text]) => h("li", h(`span.dot.${tone}`), text)));
 
 /** Returns the message and the hint of a condition. The name of its service or node is a link. */
-function conditionText({ subject, message, hint }) {
+export function conditionText({ subject, message, hint }) {
   const [, object, name] = subject.match(/^(service|node)\/(.*)/) ?? [];
   const text = hint ? `${message}; ${hint}` : message;
   const at = name ? ` ${text} `.indexOf(` ${name} `) : -1;
@@ -84,9 +84,9 @@ function serviceTable(wanted) {
   const rank = (service) => URGENCY.indexOf(findings(service)[0]?.[0]) >>> 0;
   const all = [...live.services].filter(([name]) => name.includes(wanted)).map(([name, service]) => [rank(service), name, service]);
   all.sort(([one, name], [other, otherName]) => one - other || (name < otherName ? -1 : 1));
-  const rows = all.slice(0, SERVICES).map(([, name, { revision, desired, healthy, restarts, rollout, errors, alert }]) => [
+  const rows = all.slice(0, SERVICES).map(([, name, { revision, asleep, desired, healthy, restarts, rollout, errors, alert }]) => [
     serviceLink(name),
-    h("span.bars", `${healthy}/${desired}`, bar(desired ? healthy / desired : 0, healthy < desired ? "warn" : "good")),
+    asleep ? pill("healthy", "asleep") : h("span.bars", `${healthy}/${desired}`, bar(desired ? healthy / desired : 0, healthy < desired ? "warn" : "good")),
     h("code", format.revision(revision)),
     rollout ? pill(rollout.paused ? "paused" : rollout.state) : pill("done"),
     errors == null ? "" : h(errors >= 10 ? "b.bad" : "span", format.percent(errors / 1000)),

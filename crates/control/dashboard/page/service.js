@@ -3,7 +3,7 @@
 import { call, live, repeat, servicePath, watch } from "./api.js";
 import { backups } from "./backups.js";
 import { history } from "./chart.js";
-import { card, fill, h, nodeLink, pill, table, tiles } from "./dom.js";
+import { card, fill, h, healthPill, nodeLink, pill, table, tiles } from "./dom.js";
 import { explanation } from "./explain.js";
 import * as format from "./format.js";
 import { logs } from "./logs.js";
@@ -11,7 +11,7 @@ import { objectiveTable } from "./objectives.js";
 import { findingList, findings } from "./overview.js";
 import { rollout } from "./rollout.js";
 
-/** The maximum number ofreplicas that are listed. Those that are not healthy come first. */
+/** The maximum number of replicas that are listed. Those that are not healthy come first. */
 const REPLICAS = 50;
 
 function sloTiles(slos) {
@@ -56,7 +56,7 @@ export function servicePage(signal, name) {
     if (!service) return fill(head, h("h1", name), h("p.soft", "Service not found."));
     const found = [...findings(service), ...(problem ? [["warn", problem]] : [])];
     fill(head,
-      h("div.row", h("h1", name), pill(service.healthy < service.desired ? "pending" : "healthy", `${service.healthy} of ${service.desired} healthy`)),
+      h("div.row", h("h1", name), healthPill(service)),
       found.length > 0 && findingList(found.map(([tone, text]) => [tone, text === problem ? text : `It ${text}`])));
   };
   const reload = repeat(signal, 2000, async () => {

@@ -24,8 +24,9 @@ macro_rules! files {
 
 /// The names and the texts of the page's files.
 const FILES: &[(&str, &str)] = files![
-    "index.html" "icon.svg" "style.css" "activity.js" "api.js" "app.js" "backups.js" "chart.js" "dom.js" "explain.js" "fleet.js"
-    "format.js" "login.js" "logs.js" "node.js" "objectives.js" "overview.js" "plan.js" "rollout.js" "service.js"
+    "index.html" "icon.svg" "style.css" "activity.js" "api.js" "app.js" "application.js" "applications.js" "backups.js" "chart.js"
+    "dom.js" "explain.js" "fleet.js" "format.js" "login.js" "logs.js" "node.js" "objectives.js" "orphans.js" "overview.js" "plan.js"
+    "rollout.js" "routes.js" "service.js"
 ];
 
 /// Returns the routes of the page: `/`, and its other files below `/dashboard/`.

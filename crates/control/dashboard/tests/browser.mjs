@@ -15,7 +15,8 @@ const pictures = fileURLToPath(new URL(process.env.UPDATE_PICTURES ? "../../../.
 /** Runs `icefield`, and returns its output. */
 export const icefield = async (...words) => (await promisify(execFile)(process.env.ICEFIELD, words)).stdout.trim();
 
-export const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM ?? execFileSync("which", ["chromium"]).toString().trim() });
+export const launch = (...args) =>
+  chromium.launch({ args, executablePath: process.env.CHROMIUM ?? execFileSync("which", ["chromium"]).toString().trim() });
 
 /** Opens a page. Its `problems` are the errors on its console, dialogs of scripts, and requests to other origins than `origins`. */
 export async function open(browser, origins, options = {}) {

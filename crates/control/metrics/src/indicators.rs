@@ -193,6 +193,7 @@ mod tests {
 
     fn checkout() -> Objective {
         Objective {
+            inherited: false,
             objective: 99.9.try_into().unwrap(),
             latency: Some(Millis::new(300)),
             window: Objective::MAX_WINDOW,

@@ -18,8 +18,6 @@ pub struct Extras {
     pub authorities: PathBuf,
     /// The directories with the executables that are allowed as alert receivers.
     pub alert_programs: Vec<PathBuf>,
-    /// The directories with the executables that are allowed as ACME DNS hooks.
-    pub dns_programs: Vec<PathBuf>,
     /// The address of the chrony that knows the error of this machine's clock.
     pub chrony: Option<std::net::SocketAddr>,
     /// True if the whole cluster is on a developer's machine; see [`Spec::make_gateways_local`].

@@ -9,7 +9,7 @@ use crate::wire::{FLUSH, RefStatus, UpdateRequest, copy_pack};
 /// Checks that the report on any accepted request consists of well-formed packets.
 pub fn request(mut data: &[u8]) {
     let Ok(request) = UpdateRequest::read(&mut data) else { return };
-    let statuses = request.updates.iter().map(|update| match update.branch() {
+    let statuses = request.updates.iter().map(|update| match update.parse_name() {
         Ok(_) => RefStatus::DryRun,
         Err(error) => RefStatus::Rejected(error.to_string()),
     });

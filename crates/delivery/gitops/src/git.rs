@@ -9,9 +9,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use icefield_api::{BranchName, CommitId};
+use icefield_api::{CommitId, Repository};
 
-use crate::{PushError, tree};
+use crate::PushError;
 
 /// With these settings, git streams large files and maps little of a pack, so that it needs a few dozen MiB for any repository.
 const CONFIG: &str = "\
@@ -28,9 +28,6 @@ threads = 1
 window = 0
 writeReverseIndex = false
 ";
-
-/// A repository's `.gitattributes` must not alter its files on checkout.
-const ATTRIBUTES: &str = "* -text -ident -filter -working-tree-encoding\n";
 
 /// The checks of `git fsck` that old and harmless repositories fail.
 pub(crate) const IGNORED_FSCK_CHECKS: [&str; 6] = [
@@ -53,12 +50,11 @@ pub struct Git {
 impl Git {
     /// Creates an empty repository at `directory`.
     pub(crate) fn create(directory: PathBuf, search_path: OsString) -> io::Result<Self> {
-        for inner in ["objects/pack", "objects/info", "refs", "info"] {
+        for inner in ["objects/pack", "objects/info", "refs"] {
             fs::create_dir_all(directory.join(inner))?;
         }
         fs::write(directory.join("HEAD"), "ref: refs/heads/main\n")?;
         fs::write(directory.join("config"), CONFIG)?;
-        fs::write(directory.join("info/attributes"), ATTRIBUTES)?;
         Ok(Self { directory, search_path })
     }
 
@@ -66,9 +62,9 @@ impl Git {
         &self.directory
     }
 
-    /// Replaces all branches.
-    pub(crate) fn set_branches(&self, branches: &BTreeMap<BranchName, CommitId>) -> io::Result<()> {
-        let lines = branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}\n"));
+    /// Replaces all branches and tags.
+    pub(crate) fn set_refs(&self, record: &Repository) -> io::Result<()> {
+        let lines = ref_lines(record).map(|line| line + "\n");
         fs::write(self.directory.join("packed-refs"), lines.collect::<String>())
     }
 
@@ -131,23 +127,34 @@ impl Git {
         Ok(command.output()?.status.success())
     }
 
-    /// Validates the tree of a commit, and checks it out into the new directory `to`.
-    ///
-    /// # Errors
-    /// The tree exceeds a limit, or contains submodules or escaping symlinks.
-    pub fn check_out(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
-        tree::check(self, commit)?;
-        self.write_files(commit, to)
+    /// Maps each of `ids` that is a commit, or an annotated tag of one, to that commit.
+    pub(crate) fn peel<'a>(
+        &self,
+        ids: impl IntoIterator<Item = &'a CommitId>,
+    ) -> Result<BTreeMap<CommitId, CommitId>, PushError> {
+        let ids: String = ids.into_iter().map(|id| format!("{id}^{{commit}} {id}\n")).collect();
+        if ids.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let command = self.command(["cat-file", "--batch-check=%(rest) %(objectname)"]);
+        let stdout = run(command, ids.as_bytes(), "look for commits")?;
+        let pairs = stdout.lines().filter_map(|line| line.split_once(' '));
+        Ok(pairs.filter_map(|(id, commit)| Some((id.parse().ok()?, commit.parse().ok()?))).collect())
     }
 
-    /// Checks out an already validated commit into the new directory `to`.
-    pub(crate) fn write_files(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
-        fs::create_dir(to)?;
-        let mut command = self.command(["-c", "core.bare=false", "read-tree", "--reset", "-u", commit.as_str()]);
-        let index = tempfile::tempdir_in(&self.directory)?;
-        command.env("GIT_WORK_TREE", to).env("GIT_INDEX_FILE", index.path().join("index"));
-        run(command, &[], "check out the files").map(drop)
+    /// Verifies a pack, writes its index beside it, and returns its hash.
+    pub(crate) fn index_pack(&self, pack: &Path) -> Result<String, PushError> {
+        let ignored: Vec<String> = IGNORED_FSCK_CHECKS.iter().map(|check| format!("{check}=ignore")).collect();
+        let mut command = self.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
+        command.arg(pack);
+        run(command, &[], "accept these objects")
     }
+}
+
+/// Returns `OBJECT REF` for each branch and tag, sorted by ref.
+pub(crate) fn ref_lines(record: &Repository) -> impl Iterator<Item = String> {
+    let branches = record.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}"));
+    branches.chain(record.tags.iter().map(|(tag, object)| format!("{object} refs/tags/{tag}")))
 }
 
 /// Runs a git command with `input` on stdin, and returns its stdout. `what` names the operation in errors.

@@ -10,7 +10,9 @@
 //! | `wire/` | the receive-pack protocol, and pack limits |
 //! | `receive` | the push pipeline: lock, store objects, then deploy and report each branch |
 //! | `repository` | a hosted repository: packages plus a record in the cluster state |
-//! | `git`, `tree` | the `git` CLI on a temporary repository, and tree limits |
+//! | `git` | the `git` CLI on a temporary repository |
+//! | `checkout/` | writes the used parts of a commit, with submodules and Git LFS content, within limits |
+//! | `fetcher` | sandboxed access to other git servers |
 //! | `remote` | GitOps fetches, signature verification, and commits for review |
 //! | `sandbox/` | bubblewrap, and build resource limits |
 //! | `propose` | generates `icefield.star` for a repository that has none |
@@ -33,9 +35,11 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+mod checkout;
 mod directories;
 mod endpoint;
 mod error;
+mod fetcher;
 mod flake_machine;
 #[doc(hidden)]
 pub mod fuzz;
@@ -48,17 +52,18 @@ mod remote;
 mod repository;
 mod sandbox;
 mod session;
-mod tree;
 mod wire;
 
+pub use checkout::lfs::NO_LFS_SERVER;
 pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{
-    BuildJob, BuildSettings, Evaluator, addresses, check_tools, push, rollback, run_build, sync, team_context,
+    BuildJob, BuildSettings, Evaluator, addresses, check_tools, describe_route, push, rollback, routes_of, run_build,
+    sync, team_context,
 };
-pub use propose::{Proposal, propose};
+pub use propose::{Exposure, Proposal, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use repository::{LockedRepository, stack_of};

@@ -3,7 +3,7 @@
 //! A backup to a file has a repository's branches, but not its objects. After a restore from it, these branches are *lost*: they
 //! keep running, but clients do not see them, so the next push sends all their objects again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,13 +14,12 @@ use icefield_api::{BranchName, CommitId, Repository, StoredPack};
 use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
 use icefield_spec::RepositoryName;
 
-use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Session};
 
 /// A temporary copy of a repository.
 pub(crate) struct Objects {
     pub(crate) git: Git,
-    /// The cluster's record, without the branches and shallow commits that are lost.
+    /// The cluster's record, without the refs and shallow commits that are lost.
     pub(crate) available: Repository,
     pub(crate) has_lost_packs: bool,
     pub(crate) lost_branches: BTreeSet<BranchName>,
@@ -54,7 +53,9 @@ impl Objects {
         let intact = objects.intact_commits(record.branches.values())?;
         let lost = objects.available.branches.extract_if(.., |_, commit| !intact.contains(commit));
         objects.lost_branches = lost.map(|(branch, _)| branch).collect();
-        objects.git.set_branches(&objects.available.branches)?;
+        let tagged = objects.peel_intact(record.tags.values())?;
+        objects.available.tags.retain(|_, object| tagged.contains_key(object));
+        objects.git.set_refs(&objects.available)?;
         Ok(objects)
     }
 
@@ -73,16 +74,35 @@ impl Objects {
         Ok(intact)
     }
 
+    /// Like [`Git::peel`], but only for [`Self::intact_commits`].
+    pub(crate) fn peel_intact<'a>(
+        &self,
+        ids: impl IntoIterator<Item = &'a CommitId>,
+    ) -> Result<BTreeMap<CommitId, CommitId>, PushError> {
+        let mut peeled = self.git.peel(ids)?;
+        let intact = self.intact_commits(peeled.values())?;
+        peeled.retain(|_, commit| intact.contains(commit));
+        Ok(peeled)
+    }
+
+    /// Adds advice to an error about missing objects. Git omits the ancestors of advertised commits, even if those are shallow.
+    pub(crate) fn explain_missing(&self, error: PushError) -> PushError {
+        if self.available.shallow.is_empty() {
+            return error;
+        }
+        PushError::rejected(format!(
+            "{error}\nthis repository lacks older history, because it was pushed from a shallow clone; rebase onto a deployed \
+             commit, or push from a `git clone --depth 1`"
+        ))
+    }
+
     /// Verifies and indexes the pack in `staged`. `shallow` is the client's set of shallow commits. Returns the repository's new set.
     pub(crate) fn index(&self, staged: &Path, shallow: &BTreeSet<CommitId>) -> Result<BTreeSet<CommitId>, PushError> {
         let git = &self.git;
         let mut all = self.available.shallow.clone();
         all.extend(shallow.difference(&git.commits(shallow)?).cloned());
         git.set_shallow(&all)?;
-        let ignored: Vec<String> = IGNORED_FSCK_CHECKS.iter().map(|check| format!("{check}=ignore")).collect();
-        let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
-        command.arg(staged.join("incoming.pack"));
-        let hash = run(command, &[], "accept these objects")?;
+        let hash = git.index_pack(&staged.join("incoming.pack")).map_err(|error| self.explain_missing(error))?;
         for ending in ["pack", "idx"] {
             fs::rename(
                 staged.join(format!("incoming.{ending}")),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
 use icefield_compose::notes::Severity;
 use icefield_spec::{Name, RepositoryName};
+use serde::{Deserialize, Serialize};
 
 use crate::PushError;
 
@@ -20,6 +21,25 @@ pub enum Proposal {
         /// The text of `icefield.star`.
         starlark: String,
     },
+}
+
+/// The way in which clients reach a generated application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Exposure {
+    /// A route on the shared gateway.
+    Route,
+    /// A port of its node, in a cluster without a shared gateway.
+    NodePort,
+}
+
+impl Exposure {
+    /// Returns the last line of arguments for the service that clients reach.
+    fn routes(self) -> &'static str {
+        match self {
+            Self::Route => "\n    routes = [route(\"/*\")],",
+            Self::NodePort => "",
+        }
+    }
 }
 
 /// Well-known entry points, each with its start command.
@@ -46,26 +66,33 @@ pub fn propose(
     repository: &RepositoryName,
     files: &dyn ProjectFiles,
     variables: &mut BTreeMap<String, String>,
+    exposure: Exposure,
 ) -> Result<Proposal, PushError> {
     let name = &repository.team;
-    let setup = Setup::of(repository, files);
+    let setup = Setup::of(repository, files, exposure);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
     let read = |path: &str| {
         files.read(path).ok_or_else(|| PushError::rejected(format!("{path} must be a text file of at most 1 MiB")))
     };
     let application = |found, services: String| {
-        Ok(Proposal::Application { found, starlark: format!("cluster({})\n\n{services}", quote(name.as_str())) })
+        let fleet =
+            format!("# For `icefield dev`; a push ignores these two lines.\ncluster(\"{name}\")\nnode(\"dev\")");
+        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}") })
     };
     if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
-        return Ok(Proposal::Application { found, starlark: compose(name, files, std::mem::take(variables))? });
+        return Ok(Proposal::Application {
+            found,
+            starlark: compose(name, files, std::mem::take(variables), exposure)?,
+        });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, container(&setup.name("web"), &read(found)?));
+        return application(found, container(&setup.name("web"), &read(found)?, exposure));
     }
     if has("Procfile") {
         return application("Procfile", procfile(&read("Procfile")?, &setup)?);
     }
-    if files.read("flake.nix").is_some_and(|flake| flake.contains("nixosConfigurations")) {
+    let flake = files.read("flake.nix").unwrap_or_default();
+    if flake.contains("nixosConfigurations") {
         return Ok(Proposal::Flake);
     }
     if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
@@ -80,10 +107,15 @@ pub fn propose(
         return application(found, setup.with_python_library(server).service("web", &command, ""));
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, directory)) => application(found, site(&setup.name("web"), directory)),
+        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure)),
+        // Last, because it needs Nix on the servers, and a guess.
+        None if has_packages(&flake) => {
+            let program = flake_program(&flake).unwrap_or(repository.name.as_ref().unwrap_or(name).as_str());
+            application("flake.nix", flake_package(&setup.name("web"), program, exposure))
+        }
         None => Err(PushError::rejected(
             "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
-             nixosConfigurations, a package.json with a start script, app.py or index.html",
+             packages or nixosConfigurations, a package.json with a start script, app.py or index.html",
         )),
     }
 }
@@ -92,6 +124,7 @@ fn compose(
     team: &Name,
     files: &dyn ProjectFiles,
     mut environment: BTreeMap<String, String>,
+    exposure: Exposure,
 ) -> Result<String, PushError> {
     // The real location of the checkout must not influence the result.
     const DIRECTORY: &str = "/repository";
@@ -100,6 +133,7 @@ fn compose(
         directory: DIRECTORY.into(),
         environment,
         name: Some(team.to_string()),
+        route_website: exposure == Exposure::Route,
         ..ComposeOptions::default()
     };
     let conversion = convert(&options, files)
@@ -160,26 +194,58 @@ fn has_requirements(files: &dyn ProjectFiles) -> bool {
     files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement))
 }
 
-fn container(name: &str, dockerfile: &str) -> String {
+/// Returns true if a flake has the output `packages`, as opposed to the list of that name in a development shell. It goes by the text,
+/// because detection runs without Nix and without a network.
+fn has_packages(flake: &str) -> bool {
+    let mut definitions = flake.split(['\n', ';', '{']).filter_map(|part| part.trim().strip_prefix("packages"));
+    definitions.any(|rest| match rest.trim_start().strip_prefix('=') {
+        Some(value) => !value.contains('[') && !value.trim_start().starts_with("with "),
+        None => rest.starts_with('.') && rest.contains('='),
+    })
+}
+
+/// Guesses the program of a flake's package, from the attributes that `nix run` uses.
+fn flake_program(flake: &str) -> Option<&str> {
+    ["mainProgram = \"", "pname = \"", "Bin \"", " name = \""].into_iter().find_map(|before| {
+        let (name, _) = flake.split_once(before)?.1.split_once('"')?;
+        (!name.is_empty() && !name.contains('$')).then_some(name)
+    })
+}
+
+fn flake_package(name: &str, program: &str, exposure: Exposure) -> String {
+    format!(
+        "service({name},\n    # The program must be in the package's bin/, and listen on $PORT.\n    \
+         run = nix(\".#default\", [{}]),\n    \
+         ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"$PORT_HTTP\"}},\n    \
+         health = tcp(\"http\"), memory = \"512MiB\",{}\n)\n",
+        quote(program),
+        exposure.routes()
+    )
+}
+
+fn container(name: &str, dockerfile: &str, exposure: Exposure) -> String {
     let exposed = |line: &str| {
         let mut words = line.split_whitespace();
         words.next().filter(|word| word.eq_ignore_ascii_case("EXPOSE"))?;
         words.next()?.trim_end_matches("/tcp").parse::<u16>().ok()
     };
     let port = dockerfile.lines().rev().find_map(exposed).unwrap_or(8080);
+    let publish = if exposure == Exposure::NodePort { ", publish = {\"http\": dynamic()}" } else { "" };
+    let routes = exposure.routes();
     format!(
-        "service({name},\n    run = container(dockerfile(\".\"), publish = {{\"http\": dynamic()}}),\n    \
-         ports = {{\"http\": {port}}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",\n)\n"
+        "service({name},\n    run = container(dockerfile(\".\"){publish}),\n    \
+         ports = {{\"http\": {port}}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",{routes}\n)\n"
     )
 }
 
-fn site(name: &str, directory: &str) -> String {
+fn site(name: &str, directory: &str, exposure: Exposure) -> String {
     format!(
         "service({name},\n    \
          run = exec([\"python3\", \"-m\", \"http.server\", \"--bind\", \"$ICEFIELD_ADDRESS\", \"$PORT_HTTP\"],\n        \
          package = directory({}, exclude = [\".env*\"])),\n    \
-         ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),\n)\n",
-        quote(directory)
+         ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),{}\n)\n",
+        quote(directory),
+        exposure.routes()
     )
 }
 
@@ -209,12 +275,13 @@ struct Setup<'a> {
     prefix: Option<&'a Name>,
     /// The commands that install dependencies at replica startup.
     steps: Vec<String>,
+    exposure: Exposure,
 }
 
 const PIP: &str = "pip install -q -r requirements.txt";
 
 impl<'a> Setup<'a> {
-    fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles) -> Self {
+    fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles, exposure: Exposure) -> Self {
         let mut steps = Vec::new();
         if has_requirements(files) {
             steps.extend(["python3 -m venv .venv", ". .venv/bin/activate", PIP]);
@@ -234,7 +301,7 @@ impl<'a> Setup<'a> {
                 steps.push("npm run build");
             }
         }
-        Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect() }
+        Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect(), exposure }
     }
 
     /// Installs an extra library in addition to `requirements.txt`.
@@ -275,7 +342,8 @@ impl<'a> Setup<'a> {
             "web" => format!(
                 "\n    # The program must listen on $PORT.\n    \
                  ports = {{\"http\": dynamic()}}, health = tcp(\"http\"{grace}),\n    \
-                 env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},"
+                 env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},{}",
+                self.exposure.routes()
             ),
             _ => "\n    env = {\"PYTHONUNBUFFERED\": \"1\"},".to_owned(),
         };

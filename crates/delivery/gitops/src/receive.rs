@@ -9,17 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flate2::read::GzDecoder;
-use icefield_api::{BranchName, CommitId, Line, Repository};
+use icefield_api::{BranchName, CommitId, Line, Repository, TagName};
 use icefield_cache::MAX_PACKAGE_SIZE;
 use icefield_spec::{Bytes, RepositoryName, StackName, StorePath};
 
-use crate::directories::remove_tree;
 use crate::objects::Objects;
 use crate::repository::read_record;
-use crate::wire::{FLUSH, RefStatus, RefUpdate, UpdateRequest, advertisement, copy_pack, packet};
-use crate::{
-    Git, GitPhase, GitRequest, GitService, Lease, LockedRepository, Progress, PushError, Session, stack_of, tree,
-};
+use crate::wire::{FLUSH, RefName, RefStatus, RefUpdate, UpdateRequest, advertisement, copy_pack, packet};
+use crate::{Git, GitPhase, GitRequest, GitService, Lease, LockedRepository, Progress, PushError, Session, stack_of};
+
+/// The variable of a release that holds `-o directory`, so that later pushes keep it and a rollback restores it.
+pub(crate) const DIRECTORY_VARIABLE: &str = "icefield.directory";
 
 /// The options of `git push -o`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,6 +42,9 @@ impl PushOptions {
                 ["dry-run"] => options.dry_run = true,
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
+                ["directory", path] => {
+                    options.variables.insert(DIRECTORY_VARIABLE.into(), Some(path.into()));
+                }
                 ["set", name @ ("environment" | "namespace"), _] => {
                     return Err(PushError::rejected(format!(
                         "cannot set variable {name}: it is derived from the branch"
@@ -50,7 +53,7 @@ impl PushOptions {
                 ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
-                    let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
+                    let known = "dry-run, no-wait, confirm, directory=PATH, set=NAME=VALUE and unset=NAME";
                     return Err(PushError::rejected(format!(
                         "unknown push option {text:?}; valid options are {known}"
                     )));
@@ -68,8 +71,8 @@ pub struct Deploy<'a> {
     pub branch: &'a BranchName,
     /// The stack that the branch deploys to.
     pub stack: StackName,
-    /// The new commit, and the directory with its files; `None` if the branch is deleted.
-    pub source: Option<(&'a CommitId, &'a Path)>,
+    /// The new commit, and the repository that has it; `None` if the branch is deleted.
+    pub source: Option<(&'a CommitId, &'a Git)>,
     /// The options of the push.
     pub options: &'a PushOptions,
     /// The lease on the repository.
@@ -218,6 +221,11 @@ fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     RefStatus::Rejected(text)
 }
 
+/// Returns true if one ref is a directory of the other. Git cannot clone both.
+fn is_nested(a: &str, b: &str) -> bool {
+    a.strip_prefix(b).or_else(|| b.strip_prefix(a)).is_some_and(|rest| rest.starts_with('/'))
+}
+
 /// A push whose pack has arrived.
 struct Push<'a> {
     session: &'a Session,
@@ -239,7 +247,10 @@ impl Push<'_> {
             opened => opened?,
         };
         let shallow = staged.map(|staged| objects.index(staged, &request.shallow)).transpose()?;
-        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&locked, &objects, update)).collect();
+        let commits = objects.peel_intact(request.updates.iter().filter_map(|update| update.to.as_ref()))?;
+        let commit_of = |update: &RefUpdate| update.to.as_ref().and_then(|object| commits.get(object));
+        let checked: Vec<_> =
+            request.updates.iter().map(|update| self.check(&locked, &objects, update, commit_of(update))).collect();
         let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
         let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
         if let Some(pack) = staged.zip(shallow)
@@ -248,36 +259,57 @@ impl Push<'_> {
         {
             locked.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
         }
-        let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
-            let to = update.to.as_ref().map_or("deleted", CommitId::short);
-            let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
-            self.progress.notify(&format!("── {}: {to}", name.as_str()));
-            let done = checked.and_then(|branch| self.deploy(&mut locked, &objects.git, &branch, update.to.as_ref()));
-            done.unwrap_or_else(|error| reject(self.progress, &error))
-        };
-        Ok(request.updates.iter().zip(checked).map(verdict).collect())
+        // Branches go first, because the first one creates the repository.
+        let mut ordered: Vec<_> = request.updates.iter().zip(checked).enumerate().collect();
+        ordered.sort_by_key(|(_, (update, _))| update.is_tag());
+        let mut statuses = BTreeMap::new();
+        for (index, (update, checked)) in ordered {
+            let commit = commit_of(update);
+            if !update.is_tag() {
+                let to = commit.or(update.to.as_ref()).map_or("deleted", CommitId::short);
+                let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
+                self.progress.notify(&format!("── {}: {to}", name.as_str()));
+            }
+            let done = checked.and_then(|name| match name {
+                RefName::Branch(branch) => self.deploy(&mut locked, &objects.git, &branch, commit),
+                RefName::Tag(tag) => self.tag(&mut locked, tag, update.to.clone()),
+            });
+            statuses.insert(index, done.unwrap_or_else(|error| reject(self.progress, &error)));
+        }
+        if request.has_pack() && request.updates.iter().all(RefUpdate::is_tag) {
+            self.progress
+                .notify("! pushing a tag deploys nothing; release it with `git push REMOTE TAG:refs/heads/main`");
+        }
+        Ok(statuses.into_values().collect())
     }
 
-    /// Validates a ref update without running any pushed code. Returns its branch.
+    /// Validates a ref update without running any pushed code. `commit` is the commit that its new object peels to.
     fn check(
         &self,
         locked: &LockedRepository<'_>,
         objects: &Objects,
         update: &RefUpdate,
-    ) -> Result<BranchName, PushError> {
-        let branch = update.branch()?;
-        let current = locked.record.branches.get(&branch);
-        let is_lost = objects.lost_branches.contains(&branch);
+        commit: Option<&CommitId>,
+    ) -> Result<RefName, PushError> {
+        let name = update.parse_name()?;
+        if update.to.is_some() && commit.is_none() {
+            let kind = if update.is_tag() { "tag" } else { "branch" };
+            return Err(objects.explain_missing(PushError::rejected(format!("a {kind} must point to a commit"))));
+        }
+        let branch = match &name {
+            RefName::Branch(branch) => branch,
+            RefName::Tag(tag) if objects.available.tags.get(tag) == update.from.as_ref() => return Ok(name),
+            RefName::Tag(_) => return Err(PushError::rejected("the tag was updated by another push; fetch first")),
+        };
+        let current = locked.record.branches.get(branch);
+        let is_lost = objects.lost_branches.contains(branch);
         if !is_lost && current != update.from.as_ref() {
             return Err(PushError::rejected("the branch was updated by another push; fetch first"));
         }
-        let Some(commit) = &update.to else {
+        let Some(commit) = commit else {
             // Otherwise deleting a branch that never existed could remove a stack.
-            return if current.is_some() { Ok(branch) } else { Err(PushError::rejected("branch not found")) };
+            return if current.is_some() { Ok(name) } else { Err(PushError::rejected("branch not found")) };
         };
-        if objects.intact_commits([commit])?.is_empty() {
-            return Err(PushError::rejected("a branch must point to a commit"));
-        }
         // Git rejects a non-fast-forward push only if the branch was advertised to it.
         if let Some(current) = current
             && is_lost
@@ -289,8 +321,31 @@ impl Push<'_> {
                 current.short()
             )));
         }
-        tree::check(&objects.git, commit)?;
-        Ok(branch)
+        Ok(name)
+    }
+
+    fn tag(
+        &self,
+        locked: &mut LockedRepository<'_>,
+        tag: TagName,
+        to: Option<CommitId>,
+    ) -> Result<RefStatus, PushError> {
+        if to.is_some() {
+            // Git turns `v1:main` into a tag while there is no such branch. Later pushes to `main` would then go to that tag.
+            if tag.as_str() == "main" {
+                return Err(PushError::rejected("this would create a tag named main; push to refs/heads/main"));
+            }
+            if let Some(other) = locked.record.tags.keys().find(|other| is_nested(other.as_str(), tag.as_str())) {
+                return Err(PushError::rejected(format!("the tag name conflicts with the existing tag {other}")));
+            }
+            if locked.record.branches.is_empty() && !self.options.dry_run {
+                return Err(PushError::rejected("a repository without branches keeps no tags; deploy a branch first"));
+            }
+        }
+        if self.options.dry_run {
+            return Ok(RefStatus::DryRun);
+        }
+        locked.move_tag(tag, to).map(|()| RefStatus::Moved)
     }
 
     fn deploy(
@@ -301,9 +356,7 @@ impl Push<'_> {
         to: Option<&CommitId>,
     ) -> Result<RefStatus, PushError> {
         let stack = stack_of(self.name, branch)?;
-        let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
-        let directory_of =
-            locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let directory_of = locked.record.branches.keys().find(|other| is_nested(other.as_str(), branch.as_str()));
         let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
             return Err(PushError::rejected(format!("the branch name is too similar to the existing branch {other}")));
@@ -317,14 +370,10 @@ impl Push<'_> {
         if !self.options.dry_run {
             locked.begin_deploy(branch, to)?;
         }
-        let directory = self.session.new_path("source");
-        to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
-        let source = to.map(|commit| (commit, directory.as_path()));
+        let source = to.map(|commit| (commit, git));
         let deploy =
             Deploy { branch, stack, source, options: &self.options, lease: locked.lease(), progress: self.progress };
-        let deployed = self.deployer.deploy(&deploy);
-        remove_tree(&directory);
-        deployed?;
+        self.deployer.deploy(&deploy)?;
         if self.options.dry_run {
             return Ok(RefStatus::DryRun);
         }

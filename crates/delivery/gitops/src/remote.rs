@@ -1,32 +1,31 @@
-//! The remote repository of a GitOps source. All access is sandboxed, because its URL and server are untrusted.
+//! The remote repository of a GitOps source.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
 use icefield_spec::{PushPolicy, StackName};
-use parking_lot::Mutex;
 
+use crate::checkout::check_tree_size;
+use crate::fetcher::{Fetcher, GitScript};
 use crate::git::{IGNORED_FSCK_CHECKS, run};
-use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
+use crate::{Git, PushError, SandboxSettings, Session};
 
-/// The prelude of every script. It reads the credentials from stdin; `$1` is the URL. This sandbox runs no repository code and has its own
-/// directory.
-const AUTH_PRELUDE: &str = r#"set -e
-(umask 077; cat > /tmp/login)
-export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
-export GIT_SSH_COMMAND='ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=20 -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/work/known_hosts -o IdentitiesOnly=yes -i /tmp/login'
-if ! [ -d "$GIT_DIR/objects" ]; then git init --quiet --bare --template=; fi
+/// Fetches the ref `$2`, and prints its commit. For a pattern, that is the highest version; pre-releases match only a pattern like `v*-rc*`.
+const FETCH_SCRIPT: &str = r#"if ! [ -d "$GIT_DIR/objects" ]; then git init --quiet --bare --template=; fi
 find "$GIT_DIR" -name '*.lock' -delete
-helper='!f() { IFS=: read -r user password < /tmp/login; printf "username=%s\npassword=%s\n" "$user" "$password"; }; f'
-if ! [ -s /tmp/login ] || grep -q 'PRIVATE KEY' /tmp/login; then helper=; echo >> /tmp/login; fi
-remote() {
-  git -c credential.helper="$helper" -c http.lowSpeedLimit=1000 -c http.lowSpeedTime=30 -c core.bigFileThreshold=1m \
-    -c fetch.fsckObjects=true -c gc.autoDetach=false -c maintenance.autoDetach=false "$@"
-}
+ref=$2
+case $ref in *'*'*)
+  remote ls-remote --tags --refs --sort=-version:refname -- "$1" "$2" > /tmp/tags
+  skipped='\.[0-9]+-'
+  if printf %s "$2" | grep -Eq '(\.[0-9]+|\*)-'; then skipped='^$'; fi
+  ref=$(cut -f 2 /tmp/tags | grep -Ev '^refs/tags/(.*/)?refs/tags/' | grep -Ev -m 1 "$skipped") ||
+    { echo "no tag matches ${2#refs/tags/}" >&2; exit 1; }
+esac
+remote -c fetch.fsckObjects=true $ignored fetch --quiet --no-tags --no-recurse-submodules --update-shallow -- "$1" "+$ref:refs/followed"
+git rev-parse --verify 'refs/followed^{commit}'
 "#;
 
 /// Prints the first commit in `$2` that no allowed signer has signed, or else `signed`. Reads the signers' keys from stdin.
@@ -50,13 +49,8 @@ const MAX_VERIFIED_COMMITS: usize = 1_000;
 /// The remote repository that a stack syncs from.
 #[derive(Debug)]
 pub struct Remote<'a> {
-    session: &'a Session,
-    settings: &'a SandboxSettings,
-    policy: &'a PushPolicy,
+    pub(crate) fetcher: Fetcher<'a>,
     source: &'a GitopsSource,
-    credentials: Option<&'a SecretValue>,
-    /// The fetch cache, used as the sandbox's working directory.
-    fetched: PathBuf,
     /// A temporary repository that has the fetched objects.
     pub git: Git,
 }
@@ -73,70 +67,31 @@ impl<'a> Remote<'a> {
         (source, credentials): (&'a GitopsSource, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
-        let fetched = session.directories.fetched(stack)?;
-        Ok(Self { session, settings, policy, source, credentials, fetched, git })
+        let cache = session.directories.fetched(stack)?;
+        let fetcher = Fetcher { session, settings, policy, origin: Some(&source.url), credentials, cache };
+        Ok(Self { fetcher, source, git })
     }
 
-    /// Fetches the branch, and returns its newest commit.
+    /// Fetches the branch or tag, and returns its newest commit.
     ///
     /// # Errors
     /// Git fails, or exceeds the limits of a build.
     pub fn fetch(&self) -> Result<CommitId, PushError> {
         let ignored: String =
             IGNORED_FSCK_CHECKS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
-        let script = format!(
-            "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
-             git rev-parse --verify 'refs/heads/followed^{{commit}}'"
-        );
-        let output = self.run(&script, self.source.branch.as_str(), "fetch the branch")?;
-        let objects = self.fetched.join("repository/objects");
+        let (reference, what) = match &self.source.tag {
+            Some(pattern) => (format!("refs/tags/{pattern}"), "fetch the tag"),
+            None => (format!("refs/heads/{}", self.source.branch), "fetch the branch"),
+        };
+        let text = format!("ignored='{ignored}'\n{FETCH_SCRIPT}");
+        let output = self.fetcher.run_with_login(&self.script(&text, &reference, what), read_result)?;
+        let objects = self.fetcher.cache.join("repository/objects");
         fs::write(self.git.directory().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
-        output.trim().parse().map_err(|_| PushError::Git {
-            what: "fetch the branch",
-            output: "the branch does not point to a SHA-1 commit".into(),
-        })
+        output.trim().parse().map_err(|_| PushError::Git { what, output: "it does not point to a SHA-1 commit".into() })
     }
 
-    /// Runs a script that talks to the repository.
-    fn run(&self, script: &str, argument: &str, what: &'static str) -> Result<String, PushError> {
-        let login = self.credentials.map_or(&[][..], SecretValue::reveal);
-        self.run_sandboxed(&format!("{AUTH_PRELUDE}{script}"), argument, login, what)
-    }
-
-    /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
-    fn run_sandboxed(
-        &self,
-        script: &str,
-        argument: &str,
-        input: &[u8],
-        what: &'static str,
-    ) -> Result<String, PushError> {
-        let scratch = self.session.new_path("scratch");
-        let settings = self.settings;
-        let policy = self.policy;
-        let stop = &*self.session.stop;
-        let sandbox = Sandbox {
-            settings,
-            policy,
-            is_online: true,
-            source: self.git.directory(),
-            work: &self.fetched,
-            scratch: &scratch,
-            stop,
-        };
-        let command = ["sh", "-c", script, "sh", self.source.url.as_str(), argument].map(OsString::from);
-        let errors = Mutex::new(Vec::new());
-        let on_line = |line: &str| {
-            let mut errors = errors.lock();
-            if errors.len() < 5 && !line.is_empty() {
-                errors.push(line.trim_start_matches("fatal: ").to_owned());
-            }
-        };
-        let read = |output: &mut dyn Read| std::io::read_to_string(output.take(1_000));
-        match sandbox.run(&command, input, &on_line, read)? {
-            (output, true) => Ok(output?),
-            (_, false) => Err(PushError::Git { what, output: errors.into_inner().join("\n") }),
-        }
+    fn script<'s>(&'s self, text: &'s str, argument: &'s str, what: &'static str) -> GitScript<'s> {
+        GitScript { text, url: &self.source.url, argument, source: self.git.directory(), what }
     }
 
     /// Checks that one of the signers has signed `commit` and every commit between `applied` and it. Does nothing without
@@ -179,7 +134,8 @@ impl<'a> Remote<'a> {
             }
         };
         let keys: String = self.source.signers.iter().map(entry).collect();
-        match self.run_sandboxed(VERIFY_SIGNATURES_SCRIPT, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
+        let script = self.script(VERIFY_SIGNATURES_SCRIPT, &commits, "verify the signatures");
+        match self.fetcher.run(&script, keys.as_bytes(), read_result)?.trim() {
             "signed" => Ok(()),
             commit => Err(PushError::rejected(format!("commit {commit:.8} is not signed by an allowed signer"))),
         }
@@ -205,6 +161,7 @@ impl<'a> Remote<'a> {
             command.env("GIT_AUTHOR_DATE", date.trim()).env("GIT_COMMITTER_DATE", date.trim());
             run(command, input.as_bytes(), WHAT).map(|output| output.trim().to_owned())
         };
+        check_tree_size(&self.git, parent)?;
         git(&["read-tree", parent.as_str()], "")?;
         for (path, text) in files {
             let blob = git(&["hash-object", "-w", "--stdin"], text)?;
@@ -214,7 +171,13 @@ impl<'a> Remote<'a> {
         // Inside, the fetched objects are at another path.
         fs::remove_file(self.git.directory().join("objects/info/alternates"))?;
         let script = "GIT_ALTERNATE_OBJECT_DIRECTORIES=/source/objects remote push --quiet -- \"$1\" \"$2\"";
-        self.run(script, &format!("+{commit}:refs/heads/{branch}"), "push the branch for review")?;
+        let refspec = format!("+{commit}:refs/heads/{branch}");
+        self.fetcher.run_with_login(&self.script(script, &refspec, "push the branch for review"), read_result)?;
         commit.parse().map_err(|_| PushError::Git { what: WHAT, output: commit })
     }
+}
+
+/// Reads the one-line output of a script.
+fn read_result(output: &mut dyn Read) -> Result<String, PushError> {
+    Ok(std::io::read_to_string(output.take(1_000))?)
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository};
-use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep};
+use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep, TagName};
 use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
 use icefield_spec::{Name, RepositoryName, StackName, StorePath};
@@ -29,13 +29,30 @@ pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError
 /// Returns the stack of a branch: the production stack for `main`, and `shop@feature-x` for `feature/X`.
 ///
 /// # Errors
-/// The name of its namespace would be too long.
+/// The team's name leaves no room for a branch in the name of a namespace.
 pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<StackName, PushError> {
-    let plain = branch.as_str().to_ascii_lowercase().replace(['/', '.', '_'], "-");
-    let branch = (branch.as_str() != "main").then(|| Name::new(plain.trim_end_matches('-'))).transpose();
-    let name = branch.map(|branch| StackName { repository: repository.clone(), branch });
+    let environment = (branch.as_str() != "main").then(|| Name::new(&environment_name(&repository.team, branch)));
+    let name = environment.transpose().map(|branch| StackName { repository: repository.clone(), branch });
     let name = name.and_then(|name| name.namespace().map(|_| name));
-    name.map_err(|error| PushError::rejected(format!("the branch's name is too long for a namespace: {error}")))
+    name.map_err(|error| PushError::rejected(format!("the team's name is too long for branch environments: {error}")))
+}
+
+/// Turns a branch into a DNS label. If that loses more than case and punctuation, a hash keeps it distinct.
+fn environment_name(team: &Name, branch: &BranchName) -> String {
+    const MAX_LEN: usize = 40;
+    const HASH_LEN: usize = 6;
+    let max_len = MAX_LEN.min(Name::MAX_LEN.saturating_sub(team.as_str().len() + 1));
+    let words = branch.as_str().split(|character: char| !character.is_ascii_alphanumeric());
+    let mut name = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    if branch.as_str().is_ascii() && (1..=max_len).contains(&name.len()) {
+        return name;
+    }
+    name.truncate(max_len.saturating_sub(HASH_LEN + 1));
+    if !name.is_empty() && !name.ends_with('-') {
+        name.push('-');
+    }
+    name.push_str(&blake3::hash(branch.as_str().as_bytes()).to_hex().as_str()[..HASH_LEN]);
+    name
 }
 
 /// A hosted repository that this session has locked. Dropping it passes the lock to the next session in the queue.
@@ -112,6 +129,11 @@ impl<'a> LockedRepository<'a> {
         Ok(self.change(RepositoryStep::Move { branch: branch.clone(), to: to.cloned() })?)
     }
 
+    /// Creates, moves or deletes a tag.
+    pub(crate) fn move_tag(&mut self, tag: TagName, to: Option<CommitId>) -> Result<(), PushError> {
+        Ok(self.change(RepositoryStep::Tag { tag, to })?)
+    }
+
     /// Returns true if `branch` can be moved to `commit`: the repository has the commit, or has lost the branch's objects anyway.
     ///
     /// # Errors
@@ -138,7 +160,7 @@ impl<'a> LockedRepository<'a> {
     }
 
     /// Uploads the pack in `staged` to the cluster. If there are too many packs, some are lost, or the user's quota is exhausted, it
-    /// instead repacks everything reachable from the branches, their past releases and `new`.
+    /// instead repacks everything reachable from the branches, their past releases, the tags and `new`.
     pub(crate) fn store(
         &mut self,
         objects: &Objects,
@@ -153,14 +175,20 @@ impl<'a> LockedRepository<'a> {
                 stored => return stored,
             }
         }
-        let mut wanted: BTreeSet<CommitId> =
-            self.record.branches.values().chain(new.iter().copied()).cloned().collect();
+        let mut wanted: BTreeSet<CommitId> = self
+            .record
+            .branches
+            .values()
+            .chain(self.record.tags.values())
+            .chain(new.iter().copied())
+            .cloned()
+            .collect();
         for name in self.record.branches.keys().filter_map(|branch| stack_of(&self.name, branch).ok()) {
             let releases = self.session.wait(self.session.client.call(GetReleases, [&name], &()))?.releases;
             wanted
                 .extend(releases.into_iter().filter(|release| !release.withdrawn).filter_map(|release| release.commit));
         }
-        let wanted: String = objects.intact_commits(&wanted)?.iter().map(|commit| format!("{commit}\n")).collect();
+        let wanted: String = objects.peel_intact(&wanted)?.keys().map(|object| format!("{object}\n")).collect();
         let whole = self.session.new_path("pack");
         fs::create_dir(&whole)?;
         let mut command = objects.git.command(["pack-objects", "--quiet", "--revs", "--delta-base-offset"]);
@@ -206,4 +234,25 @@ impl Drop for LockedRepository<'_> {
 /// Returns the cluster's record of a repository; an empty one if it does not exist.
 pub(crate) fn read_record(session: &Session, name: &RepositoryName) -> Result<Repository, PushError> {
     Ok(session.wait(session.client.call(GetRepository, [name], &()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn namespace(team: &str, branch: &str) -> String {
+        stack_of(&team.parse().unwrap(), &branch.parse().unwrap()).unwrap().namespace().unwrap().to_string()
+    }
+
+    #[test]
+    fn long_and_odd_branches_get_distinct_namespaces() {
+        assert_eq!(namespace("shop", "main"), "shop");
+        assert_eq!(namespace("shop", "Fix/#12"), "shop-fix-12");
+        let long = "dependabot/npm_and_yarn/frontend/typescript-eslint/eslint-plugin-8.18";
+        let branches = [long, &format!("{long}.1"), "修正", "機能", "fix/ä", "fix/ö", "_", "#"];
+        for team in ["shop", &"t".repeat(56)] {
+            let names: BTreeSet<String> = branches.iter().map(|branch| namespace(team, branch)).collect();
+            assert_eq!(names.len(), branches.len());
+        }
+    }
 }

@@ -205,6 +205,16 @@ impl Session {
         self.directory.join("packages")
     }
 
+    /// Returns the directory of the session's current checkout.
+    pub(crate) fn checkout(&self) -> PathBuf {
+        self.directory.join("checkout")
+    }
+
+    /// Returns the directory for the submodule and Git LFS downloads of a push.
+    pub(crate) fn downloads(&self) -> PathBuf {
+        self.directory.join("downloads")
+    }
+
     pub(crate) fn new_repository(&self) -> io::Result<Git> {
         Git::create(self.new_path("repository"), self.search_path.clone())
     }

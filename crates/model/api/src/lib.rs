@@ -26,6 +26,7 @@ pub use auth::role::{InvalidRole, Role};
 pub use auth::secret::{
     Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus, SecretValue, ServerKeyRequest,
 };
+pub use auth::site_certificate::{CertificateState, CertificateStatus};
 pub use auth::sso::{
     CiProvider, GrantedRole, InvalidSsoConfig, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider,
     is_secure_url,
@@ -52,6 +53,7 @@ pub use fleet::base::{
 pub use fleet::clock::{ClockBound, ClockReport, ClockState, ServerTime};
 pub use fleet::drain::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason, ReplicaMove};
 pub use fleet::driver::{Driver, InvalidDriver};
+pub use fleet::floating_ip::{FloatingIpReport, FloatingIpStatus};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
 pub use fleet::network::{DialBack, NetworkCursor, NetworkUpdate, NetworkWatch};
@@ -85,7 +87,7 @@ pub use observability::status::{
 pub use observability::usage::{NodeUsage, ReplicaUsage, Usage};
 pub use openapi::openapi;
 pub use operations::OPERATIONS;
-pub use protocol::checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
+pub use protocol::checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey, TagName, TagPattern};
 pub use protocol::cluster_version::ClusterVersion;
 pub use protocol::error::{ErrorBody, ErrorCode};
 pub use protocol::idempotency::{IdempotencyKey, InvalidIdempotencyKey};
@@ -133,9 +135,10 @@ pub use workloads::job::{
 };
 pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
 pub use workloads::rollout::{RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse};
+pub use workloads::route::{RouteList, RouteStatus};
 pub use workloads::scale::{PlannedScale, Scale, ScaleRequest, ScaleResponse};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
-pub use workloads::stack::{Release, Releases, Stack};
+pub use workloads::stack::{Release, Releases, Stack, StackRollback, StackStatus, Stacks};
 
 /// The version of the responses' format.
 pub const SCHEMA: u32 = 1;

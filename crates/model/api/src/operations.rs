@@ -30,12 +30,13 @@ use crate::{
     RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse,
     RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases,
     RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RepositoryCredentials,
-    RestorePreview, RestoreRequest, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, SampleResponse,
-    ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
-    ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
-    ServiceExplanation, SessionRequest, SloReport, SshKeys, SsoConfig, Status, SyncResponse, SyncStep, Text,
-    TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens,
-    VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
+    RestorePreview, RestoreRequest, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, RouteList,
+    SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse,
+    ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail,
+    ServiceEndpoints, ServiceExplanation, SessionRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status,
+    SyncResponse, SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
+    UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease,
+    VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -117,6 +118,11 @@ operations! {
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
     /// Lists the releases of a stack, with their specs.
     GetReleases() -> Releases = get("releases", "/v1/stacks/{stack}", Viewer, Read).query(READ);
+    /// Lists the stacks of teams, each with its current release.
+    ListStacks() -> Stacks = get("stacks", "/v1/stacks", Viewer, Read).query(READ);
+    /// Applies the previous release of a stack and resets its git branch, without waiting for the rollout.
+    RollBackStack(StackRollback) -> Done =
+        post("stack-rollback", "/v1/stacks/{stack}/rollback", Deployer, Compute).max_duration_secs(60);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
         ("after", "Returns only events after this sequence number, long-polling for up to `wait`."),
@@ -230,7 +236,7 @@ operations! {
     /// Ends the recovery after a restore, although nodes differ from the restored state or have not reported.
     ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", ClusterDeployer, Write);
     /// Deletes orphaned volumes, with their data.
-    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", ClusterDeployer, Write).max_duration_secs(30);
+    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", Deployer, Write).max_duration_secs(30);
 
     /// Checks whether the volumes of a replica can move to another node; changes nothing.
     PreviewVolumeMove(VolumeMoveRequest) -> VolumeMovePreview =
@@ -286,6 +292,9 @@ operations! {
     /// Lists the audit log: changes and rejected requests, oldest first.
     GetAuditLog() -> AuditLog = get("audit", "/v1/audit", Admin, Read)
         .query(&[("after", "Returns only entries after this sequence number.")]);
+
+    /// Lists the HTTP routes of services and gateways, with their URLs and certificates.
+    ListRoutes() -> RouteList = get("routes", "/v1/routes", Viewer, Read).query(READ);
 
     /// Lists the secrets, without their values.
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);

@@ -15,7 +15,7 @@ host all all all scram-sha-256
 host replication all all scram-sha-256
 """
 
-def postgres(name, replicas = 1, database = "app", image = None, package = None, size = None, backup = True, settings = {}, **options):
+def postgres(name, replicas = 1, database = "app", image = None, package = None, size = None, backup = True, settings = {}, idle = None, **options):
     """Declares a PostgreSQL service. Returns a struct with `name`, `url`, `host`, `port`, `user`, `password` and `database`.
 
     Args:
@@ -27,17 +27,20 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         size: The size of each replica's volume.
         backup: True, False, or a dict with arguments of backup().
         settings: Parameters of postgresql.conf, like {"shared_buffers": "1GB"}.
+        idle: A time like "15m". The server then stops when nothing that `uses` it runs, and starts again on demand.
         **options: Arguments of service().
     """
     if replicas not in [1, 3]:
         fail("postgres() needs replicas = 1 or 3, not %r" % replicas)
+    if idle and replicas != 1:
+        fail("postgres() with idle needs replicas = 1")
     if database in ["", "postgres"] or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
         fail("invalid database name %r: use a-z, 0-9 and '_', and another name than \"postgres\"" % database)
     password = secret(name + "-password", generate = True)
     settings = {"hba_file": "/etc/pg_hba.conf", "unix_socket_directories": "/tmp"} | settings
     base_backup = dump(["sh", "$FILE_POSTGRES_SH", "backup"], format = "tar")
     common = dict(
-        replicas = replicas,
+        replicas = auto(min = 0, idle = idle) if idle else replicas,
         files = [
             file("/postgres.sh", content = text_file("postgres.sh")),
             file("/etc/pg_hba.conf", content = _HBA),

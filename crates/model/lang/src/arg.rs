@@ -18,7 +18,7 @@ use crate::value::{Builtin, ComponentRef, Placeholder};
 /// An argument of a call, or a value nested in one. Its methods convert it to a Rust type; on a mismatch they report a diagnostic and
 /// return `None`.
 pub(crate) struct Arg<'c, 'v> {
-    session: &'c Session<'c>,
+    pub(crate) session: &'c Session<'c>,
     site: &'c Rc<CallSite>,
     /// The list or dictionary that contains the value.
     parent: Option<&'c Arg<'c, 'v>>,

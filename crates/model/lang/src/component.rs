@@ -1,9 +1,9 @@
 use icefield_infra::{CloudMachine, KubernetesRole, Wsl};
 use icefield_spec::{
     Acme, Affinity, AlertReceiver, BackupPolicy, BackupTarget, Balance, Condition, ConfigFile, ContainerMount,
-    Dependency, Dump, Health, HttpEndpoint, Image, Name, NixModule, Package, Port, Prefer, ProcessSettings,
-    RestartPolicy, Retention, RouteAction, RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal, StopTarget,
-    TimeSync, Update, Volume,
+    Dependency, DnsProvider, Dump, Health, HttpEndpoint, Image, Name, NixModule, Package, Port, Prefer,
+    ProcessSettings, RestartPolicy, Retention, RouteAction, RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal,
+    StopTarget, TimeSync, Update, Volume,
 };
 
 use crate::functions::route::AnyRoute;
@@ -55,7 +55,9 @@ pub(crate) enum Component {
     /// A redirect or a page.
     Response(RouteAction),
     Auth(RouteAuth),
-    Acme(Acme),
+    Acme(Box<Acme>),
+    Dns(DnsProvider),
+    FloatingIp(icefield_spec::FloatingIp),
     Cloud(Box<CloudMachine>),
     Wsl(Wsl),
     /// A pool's Kubernetes role, and the base that a control plane extends.

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_infra::Infrastructure;
 use icefield_spec::{Spec, nearest};
@@ -29,6 +29,8 @@ pub struct Evaluation {
     pub notes: Vec<String>,
     /// Every file that was requested, whether it exists or not. If one of them changes, the evaluation is out of date.
     pub files: Vec<String>,
+    /// The files and directories outside the project directory that were named, whether they exist or not, relative to the repository.
+    pub shared_paths: BTreeSet<String>,
 }
 
 impl Evaluation {
@@ -40,6 +42,7 @@ impl Evaluation {
             diagnostics: vec![diagnostic],
             notes: Vec::new(),
             files: vec![root.to_owned()],
+            shared_paths: BTreeSet::new(),
         }
     }
 }
@@ -98,7 +101,14 @@ pub(crate) fn evaluate_for(
     }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);
     let infrastructure = if good && team.is_none() { infrastructure.all } else { Infrastructure::default() };
-    Evaluation { spec: good.then_some(spec), infrastructure, diagnostics, notes: session.notes.take(), files }
+    Evaluation {
+        spec: good.then_some(spec),
+        infrastructure,
+        diagnostics,
+        notes: session.notes.take(),
+        files,
+        shared_paths: session.shared_paths.take(),
+    }
 }
 
 /// Reports errors in the spec as a whole.

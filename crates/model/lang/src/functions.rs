@@ -11,6 +11,7 @@ mod condition;
 mod container;
 mod container_options;
 mod file;
+mod floating_ip;
 mod gateway;
 mod health;
 mod job;
@@ -153,6 +154,8 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &gateway::GATEWAY,
     &route::ROUTE,
     &gateway::ACME,
+    &gateway::DNS,
+    &floating_ip::FLOATING_IP,
     &route::REDIRECT,
     &route::PAGE,
     &route::BASIC_AUTH,

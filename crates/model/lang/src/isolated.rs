@@ -14,8 +14,10 @@ use crate::{Diagnostic, Evaluation, Limits, TeamContext};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// The directory that files are read from. The worker reads no files outside of it.
+    /// The directory that files are read from.
     pub directory: PathBuf,
+    /// The path of `directory` in its repository, to which the worker is confined. If empty, it is confined to `directory`.
+    pub subdirectory: String,
     /// The path of the root file, relative to `directory`.
     pub root: String,
     /// Contents that take precedence over the files in `directory`, by relative path: generated files and unsaved buffers.

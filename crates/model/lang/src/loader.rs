@@ -7,6 +7,11 @@ pub trait Loader {
     /// # Errors
     /// Fails if the text cannot be read.
     fn read(&self, path: &str) -> Result<String, LoadError>;
+
+    /// Returns the path of the root file's directory in its repository, if files may use the rest of that through `..`.
+    fn subdirectory(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// The reason why a file cannot be read.
@@ -100,6 +105,17 @@ pub(crate) fn resolve_directory(from: &str, path: &str) -> Result<String, Invali
     Ok(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }
 
+/// [`resolve`] or [`resolve_directory`].
+pub(crate) type ResolvePath = fn(&str, &str) -> Result<String, InvalidPath>;
+
+/// Returns the path from `directory` to `path`. Both are normalised, and relative to the same directory.
+pub(crate) fn relative_to(directory: &str, path: &str) -> String {
+    let common = directory.split('/').zip(path.split('/')).take_while(|(a, b)| a == b).count();
+    let up = directory.split('/').skip(common).map(|_| "..");
+    let parts: Vec<&str> = up.chain(path.split('/').skip(common).filter(|part| *part != ".")).collect();
+    if parts.is_empty() { ".".to_owned() } else { parts.join("/") }
+}
+
 fn parts<'a>(from: &'a str, path: &'a str) -> Result<Vec<&'a str>, InvalidPath> {
     if path.is_empty() {
         return Err(InvalidPath::Empty);
@@ -142,6 +158,14 @@ mod tests {
         assert_eq!(resolve("a.star", ""), Err(InvalidPath::Empty));
         assert_eq!(resolve("a.star", "b/"), Err(InvalidPath::Directory));
         assert_eq!(resolve("a/b.star", ".."), Err(InvalidPath::Directory));
+    }
+
+    #[test]
+    fn a_path_of_the_repository_has_one_relative_form() {
+        for (path, expected) in [("a/b", "."), ("a/b/c", "c"), ("a/bc", "../bc"), ("x/b", "../../x/b"), (".", "../..")]
+        {
+            assert_eq!(relative_to("a/b", path), expected);
+        }
     }
 
     #[test]

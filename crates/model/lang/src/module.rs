@@ -180,7 +180,7 @@ impl<'a> Modules<'a> {
     }
 
     fn loaded(&mut self, source: &Rc<Source>, written: &str, span: Span) -> Option<FrozenModule> {
-        match resolve(&source.path, written) {
+        match self.session.locate(resolve, &source.path, written) {
             Ok(path) => self.module(&path, Some((Rc::clone(source), range(span)))),
             Err(error) => {
                 let help = match error {

@@ -7,7 +7,7 @@ use starlark::PrintHandler;
 use crate::call_site::CallSite;
 use crate::component::Component;
 use crate::declarations::Declarations;
-use crate::loader::check_text;
+use crate::loader::{InvalidPath, ResolvePath, check_text, relative_to, resolve_directory};
 use crate::report::{Report, Reports};
 use crate::source::Source;
 use crate::watch::Watch;
@@ -23,6 +23,8 @@ pub(crate) struct Session<'a> {
     pub(crate) sources: RefCell<BTreeMap<String, Rc<Source>>>,
     /// Every file that was requested, readable or not, in order.
     pub(crate) files: RefCell<Vec<String>>,
+    /// See [`crate::Evaluation::shared_paths`].
+    pub(crate) shared_paths: RefCell<BTreeSet<String>>,
     pub(crate) reports: RefCell<Reports>,
     /// Diagnostics whose location is already known.
     pub(crate) diagnostics: RefCell<Vec<Diagnostic>>,
@@ -52,6 +54,7 @@ impl<'a> Session<'a> {
             team: None,
             sources: RefCell::default(),
             files: RefCell::default(),
+            shared_paths: RefCell::default(),
             reports: RefCell::default(),
             diagnostics: RefCell::default(),
             declarations: RefCell::default(),
@@ -75,6 +78,21 @@ impl<'a> Session<'a> {
 
     pub(crate) fn source(&self, path: &str) -> Option<Rc<Source>> {
         self.sources.borrow().get(path).cloned()
+    }
+
+    /// Calls `resolve`, but lets the path lead anywhere in the project's repository. The result may begin with `..`.
+    pub(crate) fn locate(&self, resolve: ResolvePath, from: &str, path: &str) -> Result<String, InvalidPath> {
+        let Some(subdirectory) = self.loader.subdirectory() else { return resolve(from, path) };
+        if path.starts_with(LIBRARY_PREFIX) {
+            return resolve(from, path);
+        }
+        let from = resolve_directory("", &format!("{subdirectory}/{from}"))?;
+        let in_repository = resolve(&from, path)?;
+        let in_project = relative_to(subdirectory, &in_repository);
+        if in_project.split('/').next() == Some("..") {
+            self.shared_paths.borrow_mut().insert(in_repository);
+        }
+        Ok(in_project)
     }
 
     /// Returns the text of a file of the project or of the library.

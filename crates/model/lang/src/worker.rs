@@ -28,15 +28,20 @@ pub fn worker_main(input: &mut dyn Read, output: &mut dyn Write) -> i32 {
 /// The files of a request.
 struct RequestLoader<'a> {
     request: &'a Request,
-    directory: DirectoryLoader,
+    repository: DirectoryLoader,
 }
 
 impl Loader for RequestLoader<'_> {
     fn read(&self, path: &str) -> Result<String, LoadError> {
         match self.request.overlay.get(path) {
             Some(text) => Ok(text.clone()),
-            None => self.directory.read(path),
+            None => self.repository.read(&format!("./{}/{path}", self.request.subdirectory)),
         }
+    }
+
+    fn subdirectory(&self) -> Option<&str> {
+        let path = self.request.subdirectory.as_str();
+        if path.is_empty() { None } else { Some(path) }
     }
 }
 
@@ -44,10 +49,10 @@ fn on_big_stack(request: Request) -> Evaluation {
     let root = request.root.clone();
     let memory = request.limits.memory;
     let thread = std::thread::Builder::new().stack_size(STACK).spawn(move || {
-        let loader = RequestLoader {
-            request: &request,
-            directory: DirectoryLoader::new(&request.directory, request.limits.source),
-        };
+        let mut repository = request.directory.clone();
+        repository.extend(request.subdirectory.split_terminator('/').map(|_| ".."));
+        let loader =
+            RequestLoader { request: &request, repository: DirectoryLoader::new(repository, request.limits.source) };
         catch_unwind(AssertUnwindSafe(|| {
             evaluate_for(request.team.as_ref(), &request.root, &loader, &request.vars, &request.limits)
         }))

@@ -67,6 +67,7 @@ fn worker() -> Command {
 fn request(directory: &Path, limits: Limits) -> Request {
     Request {
         directory: directory.to_owned(),
+        subdirectory: String::new(),
         root: "icefield.star".into(),
         vars: BTreeMap::new(),
         limits,

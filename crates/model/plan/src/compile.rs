@@ -91,10 +91,14 @@ pub fn node_config<'a>(
             size: None,
         };
         if matches!(unit.unit.run, Run::Gateway {})
-            && let Some(gateway) = fleet.spec.services.get(&replica.service).and_then(|own| own.gateway.clone())
+            && let Some(gateway) = fleet.spec.gateway(&replica.service).cloned()
         {
+            let on_demand = fleet.spec.idle_timeouts(gateway.services());
             // The spec does not have the versions of these secrets: the caller fills them in.
-            config.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
+            config.gateways.insert(
+                replica.service.clone(),
+                PlannedGateway { vrrp_peers: Vec::new(), gateway, on_demand, secrets: BTreeMap::new() },
+            );
         }
         config.replicas.insert(replica, wiring);
     }

@@ -83,6 +83,12 @@ pub struct NodeConfig {
 pub struct PlannedGateway {
     /// The routes, with the full names of their services.
     pub gateway: Arc<Gateway>,
+    /// The addresses of the nodes that elect the holder of the floating IP, by descending priority. Empty unless this node is one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vrrp_peers: Vec<String>,
+    /// The routed services that scale to zero, each with its idle timeout.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub on_demand: BTreeMap<ServiceName, icefield_spec::Millis>,
     /// The latest version of each existing secret it uses, including the one with ACME certificates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, SecretVersion>,

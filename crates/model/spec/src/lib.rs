@@ -46,17 +46,23 @@ pub use names::service_ref::{NotFound, ServiceIndex, ServiceRef};
 pub use names::stack_name::{RepositoryName, StackName};
 pub use names::system_group::{InvalidSystemGroup, SystemGroup};
 pub use names::system_user::{InvalidSystemUser, SystemUser};
+pub use network::acme::{Acme, AcmeChallenge, DnsProvider};
 pub use network::cluster_network::{ClusterNetwork, Routing, ServiceDns};
+pub use network::demand_report::DemandReport;
 pub use network::discovery::{DOMAIN, FixedPorts};
-pub use network::gateway::{Acme, AcmeChallenge, Gateway, GatewayTls};
+pub use network::floating_ip::FloatingIp;
+pub use network::gateway::{Gateway, GatewayTls};
 pub use network::gateway_report::{GatewayReport, RoutedRequests};
 pub use network::host::{CLOUD_METADATA_NETWORKS, Host, InvalidHost};
+pub use network::ingress::{Ingress, RouteRejection, RouteSecret, ServiceRoute};
 pub use network::mesh::{Allow, DeniedCall, Mesh, MeshTarget, Permission};
 pub use network::mesh_config::{Flow, LocalService, MeshAddresses, MeshConfig, MeshReport};
 pub use network::port::{InvalidPortRange, Port, PortClaim, PortRange, Protocols};
-pub use network::proxy_config::{IssuedCertificate, IssuedCertificates, ProxyConfig};
+pub use network::proxy_config::{AcmeHost, PendingChallenge, ProxyConfig};
 pub use network::publish::Publish;
-pub use network::route::{Backend, IpRange, IpRules, Page, RateLimit, Route, RouteAction, RouteAuth, StreamRoute};
+pub use network::route::{
+    Backend, IpRange, IpRules, Page, RateLimit, Route, RouteAction, RouteAuth, Sticky, StreamRoute,
+};
 pub use observability::log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProtocol};
 pub use observability::objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
 pub use observability::telemetry::{AlertReceiver, EmailReceiver, Telemetry};

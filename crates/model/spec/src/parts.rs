@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Name, Quota, Run, ServiceName, Spec, StackName};
+use crate::{Ingress, Name, Quota, Run, ServiceName, Spec, StackName};
 
 impl Spec {
     /// Returns the names of all services, jobs and log sinks.
@@ -70,7 +70,14 @@ impl Spec {
         self.namespaces.get(namespace).and_then(|quota| quota.team.as_ref()).map_or(namespace, Name::as_str)
     }
 
+    /// True if a team's stack declares the service, or could. The fleet may refer to it, but cannot rely on it.
+    pub fn may_be_in_team_stack(&self, service: &ServiceName) -> bool {
+        service.namespace().is_some()
+            && (self.declared_by.contains_key(service) || !self.services.contains_key(service))
+    }
+
     fn retain_stacks(&mut self, keeps: impl Fn(Option<&StackName>) -> bool) {
+        self.ingress = Ingress::default();
         let owners = &self.declared_by;
         self.services.retain(|name, _| keeps(owners.get(name)));
         self.jobs.retain(|name, _| keeps(owners.get(name)));
@@ -86,7 +93,8 @@ impl Spec {
             let implied = || Quota { team: Some(team.clone()), ..Quota::default() };
             let limits = self.namespaces.entry(team.clone()).or_insert_with(implied).clone();
             if let Some(namespace) = name.namespace().and_then(|namespace| Name::new(namespace).ok()) {
-                self.namespaces.entry(namespace).or_insert(Quota { team: Some(team.clone()), ..limits });
+                let inherited = Quota { team: Some(team.clone()), domains: BTreeSet::new(), ..limits };
+                self.namespaces.entry(namespace).or_insert(inherited);
             }
         }
     }

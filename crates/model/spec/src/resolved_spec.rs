@@ -2,7 +2,10 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::{Allow, Dependency, NotFound, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef, Spec, Unit};
+use crate::{
+    Allow, Dependency, Ingress, NotFound, Objective, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef,
+    Spec, Unit,
+};
 
 /// A spec with cross-references resolved: full service names in rules, routes and dependencies, and the fixed ports of the services that
 /// units use.
@@ -15,12 +18,23 @@ pub struct ResolvedSpec(Spec);
 impl Spec {
     /// Completes the units with the fixed ports of the services that they use, and gives the services in rules and
     /// dependencies their full names. Units keep the names that they use, because these are part of their revisions;
-    /// see [`Self::used_services`].
+    /// see [`Self::used_services`]. It also merges the routes and SLOs of different stacks.
     pub fn resolve(mut self) -> ResolvedSpec {
         self.resolve_ports();
         self.resolve_names();
         self.resolve_callers();
+        self.resolve_objectives();
+        self.ingress = Ingress::of(&self);
         ResolvedSpec(self)
+    }
+
+    fn resolve_objectives(&mut self) {
+        for (name, service) in &mut self.services {
+            service.objectives.retain(|_, objective| !objective.inherited);
+            for (slo, objective) in self.stack_objectives.get(name).into_iter().flatten() {
+                service.objectives.entry(slo.clone()).or_insert(Objective { inherited: true, ..*objective });
+            }
+        }
     }
 
     fn resolve_callers(&mut self) {

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupPolicy, Base, ClusterNetwork, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool,
-    Problem, Problems, PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
+    BackupPolicy, Base, ClusterNetwork, FleetNode, Ingress, Job, LogSink, Machine, Mesh, Millis, Name, Node, Objective,
+    Policy, Pool, Problem, Problems, PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -64,6 +64,12 @@ pub struct Spec {
     /// The stack that owns each service, job and log sink outside the fleet's stack. Set by the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, StackName>,
+    /// The fleet's SLOs for services in the stacks of teams, by service and name. These services need not exist.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stack_objectives: BTreeMap<ServiceName, BTreeMap<Name, Objective>>,
+    /// The effective routes of the gateways. Set by the cluster.
+    #[serde(default, skip_serializing_if = "Ingress::is_empty")]
+    pub ingress: Ingress,
 }
 
 impl Spec {
@@ -122,6 +128,8 @@ impl Spec {
             network: None,
             mesh: None,
             declared_by: BTreeMap::new(),
+            stack_objectives: BTreeMap::new(),
+            ingress: Ingress::default(),
         }
     }
 

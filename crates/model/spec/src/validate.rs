@@ -5,6 +5,7 @@ mod affinity;
 mod autoscale;
 mod backups;
 mod bases;
+mod certificates;
 mod conditions;
 mod container_options;
 mod cycles;
@@ -12,8 +13,10 @@ mod declared;
 mod dependencies;
 mod discovery;
 mod files;
+mod floating_ip;
 mod gateways;
 mod health;
+mod ingress;
 mod jobs;
 mod log_sinks;
 mod machines;
@@ -129,6 +132,7 @@ impl<'a> Check<'a> {
         spec.bases.iter().for_each(|(name, base)| self.base(name, base));
         self.machines();
         spec.namespaces.iter().for_each(|(name, quota)| self.namespace(name, quota));
+        self.domain_grants();
         self.policy(&spec.policy);
         spec.services
             .iter()

@@ -206,6 +206,13 @@ impl Netlink {
         self.change(Message::DelAddress(address_message(device, address)), 0)
     }
 
+    /// Removes `address` from all interfaces that have it.
+    pub fn delete_address_everywhere(&self, address: IpAddr) -> io::Result<()> {
+        let attribute = AddressAttribute::Address(address);
+        let mut found = self.addresses()?.into_iter().filter(|found| found.attributes.contains(&attribute));
+        found.try_for_each(|found| self.change(Message::DelAddress(found), 0))
+    }
+
     /// Makes `address` the only address of `lo` that has `label`. `None` removes them all.
     pub fn set_labeled_address(&self, label: &str, address: Option<Ipv4Addr>) -> io::Result<()> {
         let label = AddressAttribute::Label(label.to_owned());

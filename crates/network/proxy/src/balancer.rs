@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::affinity::Affinity;
+use crate::on_demand::OnDemandBackend;
 use crate::replica::{Load, Replica};
 
 /// The maximum number of replicas that one request or connection tries.
@@ -27,6 +29,8 @@ thread_local! {
 pub(crate) struct Balancer {
     /// The groups, each with its share of the traffic.
     groups: Vec<(f32, Arc<Group>)>,
+    /// Its backends that scale to zero.
+    pub(crate) on_demand: Vec<Arc<OnDemandBackend>>,
 }
 
 /// The replicas of one service that have the same weight.
@@ -55,7 +59,8 @@ impl Balancer {
             total += f32::from(weight);
         }
         let share = |weight, group: &Group| f32::from(weight) * group.replicas().count() as f32 / f32::max(total, 1.0);
-        Self { groups: groups.into_iter().map(|(weight, group)| (share(weight, &group), Arc::new(group))).collect() }
+        let groups = groups.into_iter().map(|(weight, group)| (share(weight, &group), Arc::new(group))).collect();
+        Self { groups, on_demand: Vec::new() }
     }
 
     /// Creates a balancer that prefers the replicas on `node`, if there are any, instead of those in the local zone.
@@ -69,10 +74,22 @@ impl Balancer {
 
     /// Combines the balancers of several services into a weighted traffic split.
     pub(crate) fn weighted(services: impl IntoIterator<Item = (u16, Self)>) -> Self {
-        let scaled = |(weight, own): (u16, Self)| {
-            own.groups.into_iter().map(move |(share, group)| (share * f32::from(weight), group))
-        };
-        Self { groups: services.into_iter().filter(|(weight, _)| *weight > 0).flat_map(scaled).collect() }
+        let mut all = Self::default();
+        for (weight, own) in services.into_iter().filter(|(weight, _)| *weight > 0) {
+            all.groups.extend(own.groups.into_iter().map(|(share, group)| (share * f32::from(weight), group)));
+            all.on_demand.extend(own.on_demand);
+        }
+        all
+    }
+
+    /// Returns the number of requests and connections that are in flight or held.
+    pub(crate) fn load(&self) -> u32 {
+        self.replicas().map(|replica| replica.load()).chain(self.on_demand.iter().map(|backend| backend.held())).sum()
+    }
+
+    /// Wakes the backends that scale to zero, or keeps them awake.
+    pub(crate) fn record_demand(&self) {
+        self.on_demand.iter().for_each(|backend| backend.record_request());
     }
 
     pub(crate) fn replicas(&self) -> impl Iterator<Item = &Arc<Replica>> {
@@ -82,6 +99,7 @@ impl Balancer {
     /// Picks a group by weight, then one of its replicas. Ejected and already `tried` replicas are a last resort. Returns `None` if there
     /// are no replicas.
     pub(crate) fn pick(&self, tried: &[SocketAddr], now: Instant) -> Option<Load> {
+        self.record_demand();
         let is_new = |replica: &Replica| !tried.contains(&replica.address);
         let replica = RANDOM.with_borrow_mut(|random| {
             self.pick_among(random, now, &|replica| is_new(replica) && !replica.is_ejected())
@@ -89,6 +107,32 @@ impl Balancer {
                 .or_else(|| self.pick_among(random, now, &|_| true))
         });
         replica.map(Load::of)
+    }
+
+    /// Picks the replica of a session, regardless of load and zone. Falls back to [`Self::pick`] if all have failed.
+    pub(crate) fn pick_sticky(&self, affinity: &Affinity, tried: &[SocketAddr], now: Instant) -> Option<Load> {
+        self.record_demand();
+        let mut best = None;
+        let mut best_score = 0.0;
+        for (share, group) in &self.groups {
+            let weight = share / group.replicas().count() as f32;
+            for replica in group.replicas() {
+                // A single failure may be a stale connection, which is no reason to lose the session.
+                let failures = tried.iter().filter(|address| **address == replica.address).count();
+                if failures > 1 || failures == 1 && replica.is_ejected() {
+                    continue;
+                }
+                if affinity.is_pinned_to(replica.address) {
+                    return Some(Load::of(replica));
+                }
+                let score = affinity.score(replica.address, weight);
+                if score > best_score && !replica.is_ejected() {
+                    best = Some(replica);
+                    best_score = score;
+                }
+            }
+        }
+        best.map(Load::of).or_else(|| self.pick(tried, now))
     }
 
     fn pick_among(&self, random: &mut SmallRng, now: Instant, admits: Filter<'_>) -> Option<&Arc<Replica>> {
@@ -264,6 +308,29 @@ mod tests {
         assert_eq!(share(&balancer, &own, now), 100);
         let _busy = [0; BUSY_LOAD as usize].map(|_| Load::of(&own));
         assert_eq!(share(&balancer, &own, now), 0);
+    }
+
+    #[test]
+    fn sessions_follow_the_weights_and_pinned_ones_stay_when_replicas_are_added() {
+        let [one, two, new] = [1, 2, 3].map(|port| replica(port, false));
+        let before = of(&[(&one, 1, true), (&two, 1, false)]);
+        let after = of(&[(&new, 6, true), (&two, 1, true), (&one, 1, false)]);
+        let pick = |balancer: &Balancer, session: &Affinity, tried: &[SocketAddr]| {
+            balancer.pick_sticky(session, tried, Instant::now()).unwrap().0.address
+        };
+        let mut moved = 0;
+        for session in (0..2_000).map(Affinity::new) {
+            let first = pick(&before, &session, &[]);
+            let second = pick(&after, &session, &[]);
+            assert!(second == first || second == new.address);
+            moved += usize::from(second != first);
+
+            let pinned = Affinity::parse(session.pinned_to(first).to_string().as_bytes()).unwrap();
+            assert_eq!(pick(&after, &pinned, &[]), first);
+            assert_eq!(pick(&after, &pinned, &[first]), first);
+            assert_ne!(pick(&after, &pinned, &[first, first]), first);
+        }
+        assert!((1_400..1_600).contains(&moved), "{moved}");
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! The TLS certificates of a gateway, selected by SNI.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 use std::{fmt, fs};
 
-use icefield_pki::SiteCertificate;
+use icefield_pki::{SiteCertificate, covering_names};
 use icefield_spec::{GatewayTls, ProxyConfig, Timestamp};
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPair};
 use rustls::ServerConfig;
@@ -23,6 +23,8 @@ use crate::table::CurrentTable;
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 /// The file in the working directory that persists the self-signed certificate, so that a browser exception survives restarts.
 const SELF_SIGNED_CERT_FILE: &str = "self-signed.pem";
+/// The maximum number of names of the self-signed certificate. Clients reject handshake messages above 64 KiB.
+const MAX_SELF_SIGNED_NAMES: usize = 200;
 
 /// The certificates and ACME challenge responses of one configuration.
 #[derive(Default)]
@@ -46,21 +48,35 @@ struct Certificate {
 impl Certificates {
     /// Loads the certificates of `config`, and logs unusable ones.
     pub(crate) fn of(config: &ProxyConfig) -> Self {
-        let mut all = Self { http_challenges: config.issued.http.clone(), ..Self::default() };
+        let mut all = Self::default();
         let Some(tls) = &config.gateway.tls else { return all };
         if let GatewayTls::Secrets { secrets } = tls {
             for name in secrets {
                 all.add(&format!("the secret {name}"), config.secrets.get(name).map_or("", String::as_str));
             }
         }
-        for (host, issued) in &config.issued.certificates {
-            all.add(&format!("the certificate of {host}"), &issued.pem);
+        // The leader keeps the certificates of removed routes for a while.
+        let routed: HashSet<String> = config.gateway.hosts().into_iter().flat_map(covering_names).collect();
+        for host in config.issued.iter().filter(|host| routed.contains(&host.name)) {
+            if let Some(pem) = &host.pem {
+                all.add(&format!("the certificate of {}", host.name), pem);
+            }
+            if let Some(pending) = &host.challenge {
+                all.http_challenges.insert(pending.token.clone(), pending.key_authorization.clone());
+                all.tls_challenges.extend(challenge(&host.name, &pending.digest).map(|key| (host.name.clone(), key)));
+            }
         }
-        let challenges = config.issued.tls_alpn.iter();
-        all.tls_challenges =
-            challenges.filter_map(|(host, digest)| Some((host.clone(), challenge(host, digest)?))).collect();
-        let hosts = config.gateway.hosts().into_iter().filter(|host| all.for_host(host).is_none());
-        all.self_signed = self_signed(std::iter::once("localhost").chain(hosts).map(Into::into).collect());
+        // With a wildcard, a new application keeps the certificate that browsers have accepted. Clients reject one for a top-level domain.
+        let wildcard =
+            config.gateway.domain.iter().filter(|domain| domain.contains('.')).map(|domain| format!("*.{domain}"));
+        let mut names: Vec<String> = std::iter::once("localhost".into()).chain(wildcard).collect();
+        for host in config.gateway.hosts() {
+            if all.for_host(host).is_none() && !covering_names(host).iter().any(|name| names.contains(name)) {
+                names.push(host.into());
+            }
+        }
+        names.truncate(MAX_SELF_SIGNED_NAMES);
+        all.self_signed = self_signed(names);
         all
     }
 
@@ -86,7 +102,9 @@ impl Certificates {
 
     fn for_host(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
         let wildcard = host.find('.').and_then(|dot| self.by_name.get(&host[dot..]));
-        let found = wildcard.into_iter().chain(self.by_name.get(host)).max_by_key(|certificate| certificate.is_valid);
+        // The later expiry decides, because a certificate that the other one has replaced may expire before the next reload.
+        let candidates = wildcard.into_iter().chain(self.by_name.get(host));
+        let found = candidates.max_by_key(|certificate| (certificate.is_valid, certificate.site.not_after));
         found.map(|certificate| &certificate.site.key)
     }
 }

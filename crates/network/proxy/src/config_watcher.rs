@@ -114,13 +114,16 @@ impl ConfigWatcher {
         self.directory.begin(&self.files.endpoints, &services, self.config.zone.as_deref());
         let certificates = Arc::clone(&self.certificates);
         let rates = Arc::clone(&self.rates);
-        let mut table = Table::new(&self.config, certificates, rates, |backend| self.directory.balancer(backend));
+        let mut table = Table::new(&self.config, certificates, rates, |backend| {
+            self.directory.balancer(backend, self.config.on_demand.contains(&backend.service))
+        });
         if let Some(mesh) = &self.config.mesh {
             table.mesh = MeshTable::new(mesh, Arc::clone(&self.identities), &mut self.directory);
         }
         for replica in self.directory.finish().filter(|replica| replica.load() > 0) {
             self.runtime.spawn(replica.probe_after_removal());
         }
+        table.on_demand = self.directory.on_demand();
         table
     }
 }

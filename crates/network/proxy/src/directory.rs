@@ -11,6 +11,7 @@ use icefield_spec::{Backend, Name, ReplicaIndex, ServiceName, ServiceRef};
 use serde::Deserialize;
 
 use crate::balancer::{Balancer, Candidate};
+use crate::on_demand::OnDemandBackend;
 use crate::replica::Replica;
 
 /// An entry in an endpoints file.
@@ -39,6 +40,7 @@ pub(crate) struct ReplicaRegistry {
     previous_replicas: HashMap<Key, Arc<Replica>>,
     /// The balancers for the next table, which its routes share.
     balancers: HashMap<(ServiceName, Option<Name>), Balancer>,
+    on_demand: HashMap<(ServiceName, Option<Name>), Arc<OnDemandBackend>>,
 }
 
 impl ReplicaRegistry {
@@ -60,12 +62,18 @@ impl ReplicaRegistry {
 
     /// Finishes a table. Returns the replicas that are no longer listed.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Arc<Replica>> + use<> {
+        self.on_demand.retain(|key, _| self.balancers.get(key).is_some_and(|used| !used.on_demand.is_empty()));
         self.balancers.clear();
         std::mem::take(&mut self.previous_replicas).into_values()
     }
 
+    /// Returns the finished table's backends that scale to zero.
+    pub(crate) fn on_demand(&self) -> Vec<Arc<OnDemandBackend>> {
+        self.on_demand.values().cloned().collect()
+    }
+
     /// Returns the balancer for a backend of a gateway.
-    pub(crate) fn balancer(&mut self, backend: &Backend) -> Balancer {
+    pub(crate) fn balancer(&mut self, backend: &Backend, is_on_demand: bool) -> Balancer {
         let key = (backend.service.clone(), backend.port.clone());
         if let Some(known) = self.balancers.get(&key) {
             return known.clone();
@@ -73,7 +81,13 @@ impl ReplicaRegistry {
         // All entries of a service whose requests the mesh balances have the same address.
         let mut seen = BTreeSet::new();
         let all = self.candidates(backend, false).into_iter().map(|(_, candidate)| candidate);
-        let balancer = Balancer::of(all.filter(|candidate| seen.insert(candidate.replica.address)));
+        let mut balancer = Balancer::of(all.filter(|candidate| seen.insert(candidate.replica.address)));
+        if is_on_demand {
+            let new = || Arc::new(OnDemandBackend::new(backend.service.clone()));
+            let on_demand = self.on_demand.entry(key.clone()).or_insert_with(new);
+            on_demand.set_replicas(balancer.clone());
+            balancer.on_demand.push(Arc::clone(on_demand));
+        }
         self.balancers.entry(key).or_insert(balancer).clone()
     }
 

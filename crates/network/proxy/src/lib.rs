@@ -20,6 +20,7 @@
 //! - **mesh**: the per-node proxies that carry connections between services in mTLS *tunnels*.
 
 mod access_log;
+mod affinity;
 mod balancer;
 mod certificates;
 mod config_watcher;
@@ -29,6 +30,7 @@ mod http;
 mod limits;
 mod listener;
 mod mesh;
+mod on_demand;
 mod overload;
 mod read_to_end;
 mod replica;

@@ -55,6 +55,10 @@ impl Slots {
         Some(Slot { counts: Arc::clone(&self.0), address, unread: Arc::default() })
     }
 
+    pub(crate) fn used(&self) -> u32 {
+        self.0.lock().all
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().all == 0
     }

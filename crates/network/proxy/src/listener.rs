@@ -111,6 +111,11 @@ pub(crate) fn set_tcp_options(socket: impl std::os::fd::AsFd) -> Result<(), Errn
     sockopt::set_tcp_user_timeout(&socket, 60_000)
 }
 
+/// Lets the peer stop reading indefinitely, as it could without a proxy.
+pub(crate) fn allow_backpressure(socket: &tokio::net::TcpStream) {
+    let _ = sockopt::set_tcp_user_timeout(socket, 0);
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};

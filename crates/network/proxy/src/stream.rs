@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::balancer::MAX_ATTEMPTS;
 use crate::limits::Slot;
+use crate::on_demand::HeldRequest;
 use crate::replica::Load;
 use crate::worker::Proxy;
 
@@ -39,15 +40,28 @@ pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: Tcp
 async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, TcpStream)> {
     let table = proxy.table();
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
+    if proxy.exceeds_share(&table, balancer) {
+        return None;
+    }
+    let balancer = balancer.clone();
+    // A held connection must not keep an old table in memory.
+    drop(table);
     let mut tried = Vec::new();
-    while tried.len() < MAX_ATTEMPTS {
-        let load = balancer.pick(&tried, Instant::now())?;
+    while tried.len() < MAX_ATTEMPTS
+        && let Some(load) = balancer.pick(&tried, Instant::now())
+    {
         match load.0.connect().await {
             Ok(socket) => return Some((load, socket)),
             Err(_) => tried.push(load.0.address),
         }
     }
-    None
+    let mut held = HeldRequest::default();
+    loop {
+        let load = held.wait(&balancer).await?;
+        if let Ok(socket) = load.0.connect().await {
+            return Some((load, socket));
+        }
+    }
 }
 
 /// A UDP session between one client address and one replica.

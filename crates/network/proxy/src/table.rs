@@ -5,14 +5,15 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use hyper::header::{HeaderName, HeaderValue};
-use icefield_spec::{Backend, Gateway, IpRules, ProxyConfig, Route, RouteAction, RouteAuth};
+use icefield_spec::{Backend, Gateway, IpRules, ProxyConfig, Route, RouteAction, RouteAuth, ServiceName};
 use tokio::sync::watch;
 
 use crate::balancer::Balancer;
 use crate::certificates::Certificates;
-use crate::http::Users;
+use crate::http::{Users, cookie_name};
 use crate::limits::RateLimiter;
 use crate::mesh::MeshTable;
+use crate::on_demand::OnDemandBackend;
 use crate::request_counts::RequestCounter;
 
 /// An immutable snapshot of the routes and their upstream replicas.
@@ -26,6 +27,10 @@ pub(crate) struct Table {
     pub(crate) streams: HashMap<String, (IpRules, Balancer)>,
     /// The services and addresses of the mesh; empty for a gateway.
     pub(crate) mesh: MeshTable,
+    /// The backends that scale to zero.
+    pub(crate) on_demand: Vec<Arc<OnDemandBackend>>,
+    /// True if the routes lead to more than one namespace.
+    pub(crate) is_multi_tenant: bool,
 }
 
 /// A route with its references resolved.
@@ -39,6 +44,8 @@ pub(crate) struct Rule {
     pub(crate) auth: Option<Auth>,
     /// True if any route to one of its services requires authentication, which a smuggled request would bypass.
     pub(crate) backend_requires_auth: bool,
+    /// The name of the cookie for sticky sessions.
+    pub(crate) cookie_name: String,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -121,6 +128,7 @@ impl Table {
                 balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },
                 auth,
                 backend_requires_auth: backends.iter().any(|to| guarded.contains(&to.service)),
+                cookie_name: cookie_name(backends),
                 request_headers: route.request_headers.iter().filter_map(header).collect(),
                 response_headers: route.response_headers.iter().filter_map(header).collect(),
             };
@@ -129,10 +137,20 @@ impl Table {
         for rules in rules.values_mut() {
             rules.sort_by_key(|rule| (rule.route.path.ends_with('*'), usize::MAX - rule.route.path.len()));
         }
+        let namespaces: HashSet<_> = config.gateway.services().into_iter().map(ServiceName::namespace).collect();
         let streams = config.gateway.streams.iter();
         let streams =
             streams.map(|(port, route)| (port.to_string(), (route.clients.clone(), balancer(&route.to)))).collect();
-        Self { gateway: Arc::clone(&config.gateway), certificates, rates, rules, streams, mesh: MeshTable::default() }
+        Self {
+            gateway: Arc::clone(&config.gateway),
+            certificates,
+            rates,
+            rules,
+            streams,
+            mesh: MeshTable::default(),
+            on_demand: Vec::new(),
+            is_multi_tenant: namespaces.len() > 1,
+        }
     }
 
     /// Returns the most specific rule for a request: the host counts before the path. `host` is in lower case, without a port.

@@ -15,13 +15,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
 use crate::access_log::AccessLog;
+use crate::balancer::Balancer;
 use crate::config_watcher::ConfigWatcher;
 use crate::http::Role;
 use crate::limits::Slots;
-use crate::listener::Listener;
+use crate::listener::{Listener, allow_backpressure};
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
-use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
+use crate::{ProxyFiles, certificates, handover, http, mesh, on_demand, request_counts, stream};
 
 /// The maximum number of concurrent mesh handshakes. An unauthenticated client can make each use 80 KiB.
 const MAX_PENDING_HANDSHAKES: u32 = 800;
@@ -69,6 +70,17 @@ impl Proxy {
             tasks.add(address, unread, task.abort_handle());
         }
         task
+    }
+
+    /// Returns true if a route's backends hold more slots than are free, so that it must leave those to other tenants. One hanging backend
+    /// thus gets half of the slots, and two get a third each ("dynamic thresholds", Choudhury and Hahne, 1998).
+    pub(crate) fn exceeds_share(&self, table: &Table, balancer: &Balancer) -> bool {
+        if !table.is_multi_tenant {
+            return false;
+        }
+        let used = self.connections.used().max(self.streams.used());
+        let free = table.gateway.connections.saturating_sub(used);
+        used > free && balancer.load() > free
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -129,6 +141,8 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         accepting.spawn(mesh::report_traffic());
     } else {
         accepting.spawn(request_counts::report());
+        // It outlasts `accepting`: the connections of a draining worker keep their services awake, too.
+        tokio::spawn(on_demand::report_demand(proxy.table.clone()));
     }
     for Listener { name, socket } in listeners {
         let proxy = Arc::clone(proxy);
@@ -205,6 +219,7 @@ pub(crate) fn spawn_connection(
         }
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
+    allow_backpressure(&socket);
     let own = Arc::clone(&proxy);
     let client = (peer, Arc::clone(&slot.unread));
     Some(match &**port {

@@ -133,6 +133,7 @@ mod tests {
     fn need(target: &LoadTarget, readings: &[Reading]) -> Option<(f32, Signal, bool)> {
         let mut service = Service::new(1, Unit::new(Run::Mesh {}, "500m".parse().unwrap(), Bytes::new(1)));
         let fast = Objective {
+            inherited: false,
             objective: 99.0.try_into().unwrap(),
             latency: Some(Millis::new(1)),
             window: Objective::MAX_WINDOW,

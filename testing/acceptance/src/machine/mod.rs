@@ -178,7 +178,8 @@ impl Machine {
         FrozenDisk(root)
     }
 
-    pub(crate) fn network_namespace(&self) -> PathBuf {
+    /// Returns the path of its network namespace.
+    pub fn network_namespace(&self) -> PathBuf {
         self.network.hosts.borrow().namespace(self.host)
     }
 

@@ -130,7 +130,7 @@ impl Drop for LibraryCluster {
     }
 }
 
-fn build_image(parts: &[&str]) -> TestImage {
+pub(crate) fn build_image(parts: &[&str]) -> TestImage {
     let directory = TempDir::new().unwrap();
     let mut script = Command::new("sh");
     script.args(["-ec", include_str!("../../library/image.sh"), "image.sh"]).args(parts).current_dir(&directory);

@@ -2,10 +2,12 @@
 
 mod compose;
 mod conditions;
+mod floating_ip;
 mod library;
 mod network;
 mod nixos;
 mod recovery;
+mod tutorial;
 mod vps;
 
 use icefield_acceptance::{Machine, Network, Operation, Scenario, Target, wait_for};

@@ -54,10 +54,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
     )?;
     let cluster = DevCluster::of(common, directory.path())?;
     let status = cluster.until(all_healthy).await?;
-    let edge = status.nodes.iter().find(|node| node.name == "edge").and_then(|node| node.address.as_ref());
-    let port = replicas(&status, "public").find_map(|replica| replica.ports.get("http"));
-    let address: SocketAddr =
-        edge.zip(port).map(|(host, port)| format!("{host}:{port}")).ok_or("there is no gateway")?.parse()?;
+    let address = gateway_address(&status)?;
     // The gateway hears of the replicas a moment after they are healthy.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let mut all = Vec::new();
@@ -93,6 +90,13 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         });
     }
     Ok(all)
+}
+
+/// Returns the HTTP address of the gateway `public` on the node `edge`.
+pub(super) fn gateway_address(status: &Status) -> Result<SocketAddr, Failure> {
+    let edge = status.nodes.iter().find(|node| node.name == "edge").and_then(|node| node.address.as_ref());
+    let port = replicas(status, "public").find_map(|replica| replica.ports.get("http"));
+    Ok(edge.zip(port).map(|(host, port)| format!("{host}:{port}")).ok_or("there is no gateway")?.parse()?)
 }
 
 fn replicas<'s>(status: &'s Status, name: &'s str) -> impl Iterator<Item = &'s ReplicaStatus> {

@@ -5,6 +5,7 @@ mod faults;
 mod gateway;
 mod mesh;
 mod testbed;
+mod wake;
 
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ enum Part {
     Gateway,
     Mesh,
     Faults,
+    Wake,
 }
 
 #[derive(Debug, Serialize)]
@@ -40,6 +42,7 @@ pub(crate) struct Traffic {
     gateway: Option<Vec<gateway::Comparison>>,
     mesh: Option<mesh::MeshComparison>,
     faults: Option<Vec<faults::Disturbance>>,
+    wake: Option<wake::WakeLatency>,
     machine: Machine,
 }
 
@@ -50,7 +53,8 @@ pub(crate) async fn measure(common: &Common, arguments: &TrafficArguments) -> Re
     let gateway = is_wanted(Part::Gateway).then(|| gateway::measure(common, rounds, each)).transpose()?;
     let mesh = is_wanted(Part::Mesh).then(|| mesh::measure(common, rounds, each)).transpose()?;
     let faults = if is_wanted(Part::Faults) { Some(faults::measure(common).await?) } else { None };
-    Ok(Traffic { name: "traffic", gateway, mesh, faults, machine: Machine::this() })
+    let wake = if is_wanted(Part::Wake) { Some(wake::measure(common).await?) } else { None };
+    Ok(Traffic { name: "traffic", gateway, mesh, faults, wake, machine: Machine::this() })
 }
 
 /// Returns the value that a part `share` of `values` is below, with three decimal places.

@@ -15,7 +15,7 @@ use icefield_nix::{LockFile, referenced_files};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodeConfig, compile, endpoints_in, units_of};
 use icefield_provision::install::AGENT_PORT;
-use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
+use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, ServiceRoute, Spec};
 
 use crate::args::SourceArgs;
 use crate::args::build::BuildArgs;
@@ -169,6 +169,11 @@ fn write_nodes(
     start: Instant,
 ) -> Result<(), CommandError> {
     agentless_warnings(&spec).iter().for_each(|warning| warn(warning));
+    if !spec.ingress.routes.is_empty() {
+        warn(
+            "these files do not serve the routes of services; `--target envoy` writes them for a gateway with a domain",
+        );
+    }
     let (spec, left_out) = without_agents(&spec);
     for name in left_out {
         let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor authorized" } else { "" };
@@ -290,6 +295,7 @@ fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<No
 
 /// Writes a file for each gateway. Its endpoints are those of the files for nodes.
 fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
+    spec.ingress.routes.iter().filter_map(ServiceRoute::error).for_each(|error| warn(&error));
     let (rest, _) = without_agents(spec);
     let endpoints = endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1);
     let mut files = Vec::new();

@@ -38,7 +38,7 @@ pub(crate) struct DevArgs {
     /// The number of servers: one or three
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: u8,
-    /// Accept `git push`, and print the remote to add. Without FILE, the cluster has two nodes and no services
+    /// Accept `git push`, and print the remote to add. Without FILE, the cluster has two nodes and a gateway for `*.localhost`
     #[arg(long)]
     push: bool,
     /// With --push: the file with your public SSH key; by default those in ~/.ssh

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use icefield_api::operations::{ListGitopsSources, SetGitopsSource};
-use icefield_api::{BranchName, ErrorCode, GitUrl, GitopsSource, GitopsSourceRequest, SyncOutcome};
+use icefield_api::{BranchName, ErrorCode, GitUrl, GitopsSource, GitopsSourceRequest, SyncOutcome, TagPattern};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, UNFINISHED};
@@ -27,6 +27,9 @@ pub(crate) struct GitopsArgs {
     /// The branch
     #[arg(long, default_value = "main", requires = "url")]
     branch: BranchName,
+    /// Sync from this tag instead, or from the highest version that matches a pattern such as 'v1.*'
+    #[arg(long, value_name = "PATTERN", requires = "url", conflicts_with = "branch")]
+    tag: Option<TagPattern>,
     /// The stack's directory within the repository
     #[arg(long, value_name = "PATH", requires = "url")]
     directory: Option<String>,
@@ -86,14 +89,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
             .map(|()| 0);
         };
         let secret = icefield_gitops::random_hex()?;
-        let request = GitopsSourceRequest { stack, source: Some(arguments.source(url, &secret)?) };
+        let source = arguments.source(url, &secret)?;
+        let followed = source.describe_ref();
+        let request = GitopsSourceRequest { stack, source: Some(source) };
         client.call(SetGitopsSource, [], &request).await.map_err(|error| match &error {
             ClientError::Rejected(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
                 CommandError::new(body.message.clone()).hint("to sync a team's stack, pass -s NAMESPACE")
             }
             _ => error.into(),
         })?;
-        output::line(&format!("{name} syncs from branch {} of {url}", arguments.branch))?;
+        output::line(&format!("{name} syncs from {followed} of {url}"))?;
         output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;
         if arguments.no_wait { Ok(0) } else { first_sync(&client, request.stack.as_ref()).await }
     })
@@ -111,6 +116,7 @@ impl GitopsArgs {
         Ok(GitopsSource {
             url: url.clone(),
             branch: self.branch.clone(),
+            tag: self.tag.clone(),
             directory: self.directory.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
             interval: self.interval,
             heal: self.drift == Drift::Heal,

@@ -71,9 +71,6 @@ pub(crate) struct ServerArgs {
     /// The directory of executables that telemetry() may run for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
     alert_programs: PathBuf,
-    /// The directory of executables that acme() may run to set DNS records
-    #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
-    dns_programs: PathBuf,
     /// The Raft heartbeat interval, from 75ms to 1s. The round-trip time between servers must be well under four intervals, so raise it on
     /// all servers if they are far apart. Leader failover takes six to ten intervals
     #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
@@ -118,7 +115,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         },
     };
     let config = ServerConfig {
-        extras: extras(&security, arguments.alert_programs, arguments.dns_programs, arguments.chrony.chrony),
+        extras: extras(&security, arguments.alert_programs, arguments.chrony.chrony),
         name: arguments.name,
         listen: arguments.listen,
         security,
@@ -192,24 +189,18 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
 }
 
 /// Returns the hooks and settings that the CLI injects into a server.
-fn extras(
-    security: &Security,
-    alert_programs: PathBuf,
-    dns_programs: PathBuf,
-    chrony: SocketAddr,
-) -> icefield_server::Extras {
+fn extras(security: &Security, alert_programs: PathBuf, chrony: SocketAddr) -> icefield_server::Extras {
     let is_local = matches!(security, Security::Plain(_));
     // The developer who may change the file of a cluster without TLS may run any program anyway.
-    let programs = |directory: PathBuf| match is_local {
+    let alert_programs = match is_local {
         true => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
-        false => vec![directory],
+        false => vec![alert_programs],
     };
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
         evaluator: Some(crate::uploaded_files::evaluate),
         authorities: connect::ca_bundle_path(),
-        alert_programs: programs(alert_programs),
-        dns_programs: programs(dns_programs),
+        alert_programs,
         chrony: Some(chrony),
         is_local,
     }

@@ -48,9 +48,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
         return super::watch::run(cluster, arguments.json, arguments.stale);
     }
     let client = connect::require_for_read(cluster, arguments.stale)?;
-    let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
+    let runtime = connect::runtime()?;
+    let mut status = runtime.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {
-        let service = connect::runtime()?.block_on(full_name(&client, &service_or_replica(written)?.0))?;
+        let service = runtime.block_on(full_name(&client, &service_or_replica(written)?.0))?;
         if !status.services.iter().any(|known| known.name == service) {
             return Err(unknown_service(written, status.services.iter().map(|known| known.name.as_str())));
         }
@@ -66,13 +67,21 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
     }
     if arguments.json.json {
         output::json(&status)?;
-    } else if arguments.service.is_some() {
+        return Ok(0);
+    }
+    if arguments.service.is_some() {
         output::print(&render::service(&status))?;
-        connect::warn_if_stale(status.stale.as_ref());
     } else {
         output::print(&render::status(&status, usize::MAX))?;
-        connect::warn_if_stale(status.stale.as_ref());
     }
+    // Without a leader, a second request would wait for one again.
+    if status.stale.is_none() {
+        let mut routes = runtime.block_on(client.routes())?.routes;
+        let shown: BTreeSet<_> = status.services.iter().map(|service| &service.name).collect();
+        routes.retain(|route| route.url.is_some() && shown.contains(&route.service));
+        output::print(&render::urls(&routes))?;
+    }
+    connect::warn_if_stale(status.stale.as_ref());
     Ok(0)
 }
 

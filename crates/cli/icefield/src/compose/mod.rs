@@ -118,6 +118,7 @@ impl ComposeProject {
             environment,
             profiles: arguments.profile.clone(),
             name: arguments.project_name.clone(),
+            route_website: false,
         };
         let reads_stdin = options.files.iter().any(|file| file == "-");
         Ok(Self { options, stdin: reads_stdin.then(crate::stdin::text).transpose()? })

@@ -33,6 +33,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     }
     build_services(&mut spec, options.source.directory(), &options.build)?;
     spec.make_gateways_local();
+    spec.add_local_gateway();
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
     reject_second_cluster(options)?;
@@ -147,7 +148,7 @@ async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
     }
     found.jobs.values_mut().for_each(|job| job.unit.secrets.clear());
     found.log_sinks.values_mut().for_each(|sink| sink.secrets.clear());
-    (found == *spec).then_some(revision)
+    (found == spec.clone().into_stack(None)).then_some(revision)
 }
 
 /// Fails with the tail of the log if the background process has exited.

@@ -199,6 +199,7 @@ impl Session<'_> {
         let secrets = &self.options.secrets;
         set_provided(&client, &secrets.clone().with_defaults(&evaluated.secrets)).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
+        self.print_routes(&client).await?;
         self.follow(&client, files, TrackedApply::new(applied, start)).await
     }
 
@@ -327,10 +328,17 @@ impl Session<'_> {
             Err(error) => return self.reject(&error),
         };
         self.published = published;
+        self.print_routes(client).await?;
         let revision = applied.revision;
         self.cluster.stop_other_nodes(&nodes, &Terminal).await;
         self.live.note(&format!("{} rolling out spec {}", style("…").yellow(), revision.short()))?;
         Ok(Some(TrackedApply::new(revision, start)))
+    }
+
+    /// Shows the URLs of the routes. An election in the meantime is no reason to stop the cluster.
+    async fn print_routes(&mut self, client: &Client) -> Result<(), CommandError> {
+        let Ok(list) = client.routes().await else { return Ok(()) };
+        list.routes.iter().try_for_each(|route| self.live.note(icefield_gitops::describe_route(route).trim_start()))
     }
 
     /// Shows why a change is not applied.

@@ -1,6 +1,5 @@
 use icefield_api::{Forecast, ForecastStatus, Replay, ScalingRule};
 use icefield_command::paint::style;
-use icefield_spec::Autoscale;
 
 use super::slo::seconds;
 use super::table::Table;
@@ -11,16 +10,8 @@ const CHART_HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
 pub(crate) fn forecast(forecast: &Forecast) -> String {
-    let Forecast {
-        service,
-        autoscale: Autoscale { min, max, .. },
-        replicas,
-        scale_down_delay,
-        start,
-        judged,
-        too_high,
-        ..
-    } = forecast;
+    let Forecast { service, autoscale, replicas, scale_down_delay, start, judged, too_high, .. } = forecast;
+    let [min, max] = autoscale.bounds();
     let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));

@@ -38,7 +38,7 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
 
 /// Returns a line for each GitOps source, followed by their errors.
 pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
-    let mut table = Table::new(["STACK", "SOURCE", "BRANCH", "APPLIED", "STATE", "CHECKED"]);
+    let mut table = Table::new(["STACK", "SOURCE", "REF", "APPLIED", "STATE", "CHECKED"]);
     let mut details = String::new();
     for GitopsStatus { stack, source, report, .. } in sources {
         let name = stack.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
@@ -60,7 +60,7 @@ pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
                 details.extend(report.details.iter().map(|line| format!("  {}\n", line.as_str())));
             }
         }
-        table.row([name, source.url.to_string(), source.branch.to_string(), applied, state, checked]);
+        table.row([name, source.url.to_string(), source.describe_ref(), applied, state, checked]);
     }
     table.render() + &details
 }

@@ -120,6 +120,7 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
         };
         let healthy = match service.auto {
             _ if service.daemon => format!("{healthy} daemon"),
+            Some([_, max]) if service.is_asleep() => format!("{} auto 0-{max}", style("asleep").green()),
             Some([min, max]) => format!("{healthy} auto {min}-{max}"),
             None => healthy.to_string(),
         };
@@ -133,7 +134,14 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
             note,
         ]);
     }
-    table.render() + &scales.concat()
+    table.render() + &scales.concat() + &services.iter().filter_map(floating_ip).collect::<String>()
+}
+
+fn floating_ip(service: &ServiceStatus) -> Option<String> {
+    let floating = service.floating_ip.as_ref()?;
+    let holders: Vec<&str> = floating.holders.iter().map(icefield_spec::Name::as_str).collect();
+    let holders = if holders.is_empty() { "no node".into() } else { holders.join(", ") };
+    Some(format!("{}: floating IP {} on {holders}\n", service.name, floating.address))
 }
 
 /// Renders the replica table.

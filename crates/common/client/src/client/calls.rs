@@ -15,16 +15,16 @@ use icefield_api::operations::{
     AddNote, AddServer, Apply, CancelVolumeMove, ControlBaseRollout, ControlNode, ControlRollout, ExplainService,
     GetAllEndpoints, GetBackup, GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeConfig, GetNodeGeneration,
     GetNodeHistory, GetPastSpec, GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts,
-    ListServers, ListVolumes, MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes,
-    RemoveServer, RemoveVolumes, RunJob, ScaleService, SendHeartbeat, SendKeepalive, StartRebalance, StopRebalance,
-    UseVolumes,
+    ListRoutes, ListServers, ListVolumes, MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance,
+    ReleaseVolumes, RemoveServer, RemoveVolumes, RunJob, ScaleService, SendHeartbeat, SendKeepalive, StartRebalance,
+    StopRebalance, UseVolumes,
 };
 use icefield_api::{
     Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointCursor,
     Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunRequest, JobRunResponse, Jobs,
     JoinRequest, JoinResponse, NodeAction, NodeHistory, NodeStatus, NoteRequest, NoteResponse, PastGeneration,
     PlanReport, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RolloutAction,
-    RolloutHistory, RolloutResponse, ScaleRequest, ScaleResponse, ServerMove, Servers, ServiceEndpoints,
+    RolloutHistory, RolloutResponse, RouteList, ScaleRequest, ScaleResponse, ServerMove, Servers, ServiceEndpoints,
     ServiceExplanation, Status, Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease,
     VolumeRemoval, Volumes,
 };
@@ -35,6 +35,11 @@ use super::sending::not_found_as_none;
 use super::{Client, ClientError};
 
 impl Client {
+    /// Returns the HTTP routes that the caller may read.
+    pub async fn routes(&self) -> Result<RouteList, ClientError> {
+        self.call(ListRoutes, [], &()).await
+    }
+
     /// Returns the cluster's status. With `after`, it first waits until the index is greater or `wait` is over.
     pub async fn status(&self, after: Option<u64>, wait: Duration) -> Result<Status, ClientError> {
         self.send_json(self.prepare(GetStatus, [], &())?.wait(after, wait)).await

@@ -14,7 +14,7 @@ pub fn websites(spec: &Spec, status: &Status) -> Vec<String> {
         gateway.services().into_iter().filter_map(move |to| find(user, &to.clone().into()))
     });
     let used: BTreeSet<ServiceName> = used.chain(routed).collect();
-    let gateway_of = |name: &ServiceName| spec.services.get(name)?.gateway.as_deref();
+    let gateway_of = |name: &ServiceName| spec.gateway(name).map(|gateway| &**gateway);
     let address = |service: &ServiceStatus| {
         let replica = service.replicas.iter().find(|replica| replica.state == ReplicaState::Healthy)?;
         let (scheme, port) = ["https", "http"].into_iter().find_map(|scheme| {
@@ -25,6 +25,9 @@ pub fn websites(spec: &Spec, status: &Status) -> Vec<String> {
         let name = &service.name;
         let address = node.address.as_ref()?;
         let hosts = gateway_of(name).map(Gateway::hosts).unwrap_or_default();
+        if gateway_of(name).is_some_and(|gateway| gateway.routes.is_empty()) {
+            return None;
+        }
         if hosts.is_empty() {
             return Some(vec![format!("{name}: {scheme}://{address}:{port}/")]);
         }

@@ -65,7 +65,7 @@ pub fn check_rollback(
         _ => None,
     };
     let Some(planned) = target.and_then(|revision| record.units.get(&revision)) else { return Ok(()) };
-    match missing_grants(spec, service, &Rules::default(), &planned.unit).first() {
+    match missing_grants(spec, service, &Rules::default(), &planned.unit, &gateway_ports(spec)).first() {
         Some(what) => Err(ErrorBody::new(ErrorCode::Forbidden, format!("that revision of {service} {what}"))),
         None => Ok(()),
     }
@@ -90,10 +90,14 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     let mut found: Vec<String> = namespaces.iter().filter_map(|own| too_many_replicas(before, after, own)).collect();
     found.extend(exceeded_budgets(before, after, namespaces));
     found.extend(exceeded_pool_quotas(before, after));
+    found.extend(namespaces.iter().filter_map(|team| state.exceeded_disk_quota(team, after)));
+    let gateway_ports = gateway_ports(after);
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
         if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
             found.extend(
-                missing_grants(after, name, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")),
+                missing_grants(after, name, rules, unit, &gateway_ports)
+                    .into_iter()
+                    .map(|what| format!("{kind} {name} {what}")),
             );
         }
         let before = before.map(|(rules, _)| rules);
@@ -165,8 +169,20 @@ fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
     Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
 }
 
+/// Returns the fixed ports of the gateways without a namespace.
+fn gateway_ports(spec: &Spec) -> BTreeSet<u16> {
+    let gateways = spec.services.values().filter(|service| service.gateway.is_some() && service.namespace.is_none());
+    gateways.flat_map(|service| service.unit.ports.values()).filter_map(|port| port.number()).collect()
+}
+
 /// Lists the privileges that a service or job requests but its namespace has not been granted.
-fn missing_grants(spec: &Spec, name: &ServiceName, rules: &Rules, unit: &Unit) -> Vec<String> {
+fn missing_grants(
+    spec: &Spec,
+    name: &ServiceName,
+    rules: &Rules,
+    unit: &Unit,
+    gateway_ports: &BTreeSet<u16>,
+) -> Vec<String> {
     let quota = name.namespace().and_then(|own| spec.namespaces.get(own)).cloned().unwrap_or_default();
     let mut missing = Vec::new();
     if let Some(privilege) = unit.privileges().first()
@@ -183,6 +199,14 @@ fn missing_grants(spec: &Spec, name: &ServiceName, rules: &Rules, unit: &Unit) -
     // A quota counts requests.
     if unit.is_burstable() && quota.memory.is_some() && !quota.privileged {
         missing.push("must have no memory_limit above its memory, because its namespace has a memory quota".into());
+    }
+    // Whoever listens on port 80 or 443 can obtain a certificate for any host name that points to the node.
+    for port in unit.host_ports().values().filter_map(|port| port.number()) {
+        if (port < 1024 || gateway_ports.contains(&port)) && !quota.ports.contains(&port) {
+            missing.push(format!(
+                "uses the node's port {port}, which needs namespace(ports = [{port}]); for HTTP, declare routes instead"
+            ));
+        }
     }
     for taint in rules.tolerate.iter().filter(|taint| !quota.taints.contains(*taint)) {
         missing.push(format!("tolerates a taint, which needs namespace(taints = [{taint:?}])"));
@@ -241,8 +265,12 @@ mod tests {
         let above = MemoryLimit::AtMost(Bytes::new(unit.memory.get() + 1));
         for (limit, violations) in [(MemoryLimit::AtMost(unit.memory), 0), (above, 1), (MemoryLimit::Unlimited, 1)] {
             unit.memory_limit = Some(limit);
-            assert_eq!(missing_grants(&spec, &name("shop/web"), &Rules::default(), &unit).len(), violations, "{limit}");
-            assert!(missing_grants(&spec, &name("bank/vault"), &Rules::default(), &unit).is_empty());
+            assert_eq!(
+                missing_grants(&spec, &name("shop/web"), &Rules::default(), &unit, &BTreeSet::new()).len(),
+                violations,
+                "{limit}"
+            );
+            assert!(missing_grants(&spec, &name("bank/vault"), &Rules::default(), &unit, &BTreeSet::new()).is_empty());
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ApplyRequest, ErrorBody, ErrorCode};
-use icefield_spec::{Bytes, Name, Objective, Service, ServiceName, Spec};
+use icefield_spec::{Bytes, Name, Objective, Route, Service, ServiceName, Spec};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -51,6 +51,11 @@ pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: 
         // A node has 12,000 dynamic ports, and mesh addresses for 4,096 services.
         ("dynamic ports in one replica", old.dynamic_ports, new.dynamic_ports, 32),
         ("different services in uses", old.used_services, new.used_services, 1_000),
+        // These go into the config of the shared gateway, and each host name may need a certificate.
+        ("routes", old.routes, new.routes, 500),
+        ("bytes of routes", old.route_bytes, new.route_bytes, 256 << 10),
+        ("secrets in routes", old.route_secrets, new.route_secrets, 64),
+        ("host names", old.hosts, new.hosts, 100 + u64::from(after.push_policy().stacks)),
         ("units of resources", old.resources, new.resources, 1 << 53),
         ("bytes of specs", old.bytes, new.bytes, 16 << 20),
     ];
@@ -68,6 +73,10 @@ struct TenantUsage {
     used_ports: u64,
     dynamic_ports: u64,
     used_services: u64,
+    routes: u64,
+    route_bytes: u64,
+    route_secrets: u64,
+    hosts: u64,
     /// The sum over all kinds of resources, each in its base unit. It is limited only so that no total can overflow.
     resources: u64,
     bytes: u64,
@@ -80,7 +89,20 @@ impl TenantUsage {
         let sinks = owned(&spec.log_sinks, namespaces);
         let nodes = spec.node_count();
         let replicas = |service: &Service| if service.daemon { nodes } else { service.max_replicas().into() };
+        let routes: Vec<&Route> = services.iter().flat_map(|service| service.routes.iter().flatten()).collect();
+        let route_secrets = spec.ingress.secrets.values().filter(|secret| namespaces.contains(&secret.namespace));
+        let hosts: BTreeSet<&String> = spec
+            .ingress
+            .routes
+            .iter()
+            .filter(|route| route.service.namespace().is_some_and(|own| namespaces.contains(own)))
+            .map(|route| &route.host)
+            .collect();
         let mut usage = Self {
+            routes: routes.len() as u64,
+            route_bytes: json_size(&routes),
+            route_secrets: route_secrets.count() as u64,
+            hosts: hosts.len() as u64,
             workloads: (services.len() + jobs.len() + sinks.len()) as u64,
             replicas: services.iter().map(|service| replicas(service)).sum(),
             objectives: services.iter().map(|service| service.objectives.len() as u64).sum(),
@@ -88,7 +110,8 @@ impl TenantUsage {
             ..Self::default()
         };
         let gateways = services.iter().filter_map(|service| service.gateway.as_ref());
-        let routed: BTreeSet<_> = gateways.flat_map(|gateway| gateway.services()).collect();
+        let mut routed: BTreeSet<_> = gateways.flat_map(|gateway| gateway.services()).collect();
+        routed.extend(routes.iter().flat_map(|route| route.backends()).map(|backend| &backend.service));
         let mut used = BTreeSet::new();
         let units = services.iter().map(|service| (&service.namespace, &service.unit, replicas(service).max(1)));
         for (namespace, unit, replicas) in units.chain(jobs.iter().map(|job| (&job.namespace, &job.unit, 1))) {

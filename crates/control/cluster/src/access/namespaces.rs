@@ -26,6 +26,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
         network,
         mesh,
         declared_by,
+        stack_objectives,
+        // It is derived from the other fields.
+        ingress: _,
     } = after;
     // Alone, so that the result does not confirm a guess of another team's spec.
     let taken = differing(&before.declared_by, declared_by);
@@ -54,6 +57,9 @@ pub fn changes_outside(before: Option<&Spec>, after: &Spec, namespaces: &BTreeSe
     }
     if before.mesh != *mesh {
         found.push("the mesh".into());
+    }
+    if before.stack_objectives != *stack_objectives {
+        found.push("the fleet's SLOs".into());
     }
     if before.push != *push {
         found.push("the push rules".into());

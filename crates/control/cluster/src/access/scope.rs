@@ -128,7 +128,13 @@ impl<'a> Scope<'a> {
             network,
             mesh,
             declared_by,
+            mut stack_objectives,
+            mut ingress,
         } = spec.clone();
+        stack_objectives.retain(|name, _| self.has(name));
+        ingress.gateways.retain(|name, _| self.has(name));
+        ingress.routes.retain(|route| self.has(&route.service));
+        ingress.secrets.clear();
         for (_, service) in services.iter_mut().filter(|(name, _)| !self.has(name)) {
             let allow = service.allow.iter().filter(|rule| self.has(&rule.caller)).cloned().collect();
             *service =
@@ -162,6 +168,8 @@ impl<'a> Scope<'a> {
             network,
             mesh,
             declared_by,
+            stack_objectives,
+            ingress,
         }
     }
 }

@@ -44,6 +44,6 @@ pub(super) fn declared_services(state: &State, spec: &Spec) -> BTreeMap<ServiceN
 /// Returns the services that `caller` names in `uses`, in templates and in routes.
 pub(super) fn used_by<'s>(spec: &'s Spec, caller: &ServiceName, unit: &Unit) -> BTreeSet<&'s ServiceName> {
     let used = unit.peers().into_iter().filter_map(|used| spec.find_service(&used, caller.namespace()).ok());
-    let gateway = spec.services.get(caller).and_then(|service| service.gateway.as_ref());
+    let gateway = spec.gateway(caller);
     used.chain(gateway.into_iter().flat_map(|gateway| gateway.services())).collect()
 }

@@ -35,6 +35,7 @@ fn whole() -> Heartbeat {
         killed: Vec::new(),
         log_sinks: vec![LogSinkFailure::none("central".parse().unwrap())],
         archived_logs: vec!["web/1".parse().unwrap()],
+        demand: vec!["web".parse().unwrap()],
         boot: Some("1b4e28ba".into()),
         directory: Some([2_049, 17]),
         copies: Vec::new(),

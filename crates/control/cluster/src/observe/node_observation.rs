@@ -50,10 +50,14 @@ pub(crate) struct NodeObservation {
     pub(crate) foreign_ports: BTreeSet<u16>,
     /// The reason why the cluster network does not work on the node.
     pub(crate) network_error: Option<String>,
+    /// The floating IPs of the node's gateways.
+    pub(crate) floating_ips: Vec<icefield_api::FloatingIpReport>,
     /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on the node, but whose logs are still there.
     pub(crate) archived_logs: Vec<ReplicaId>,
+    /// The on-demand services for which its gateways have recently had requests.
+    pub(crate) demand: Vec<ServiceName>,
     /// The node's volume inventory, once its agent has scanned the disk.
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that the node is copying from other nodes.
@@ -106,9 +110,11 @@ impl NodeObservation {
             // An agent's last heartbeat before its successor takes over does not report the disk.
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
             network_error: heartbeat.network_error.map(String::from),
+            floating_ips: heartbeat.floating_ips,
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
             archived_logs: heartbeat.archived_logs,
+            demand: heartbeat.demand,
             inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
             backups_changed_at: before

@@ -136,6 +136,7 @@ impl Observations {
             self.inventory_revision += 1;
         }
         let visible = !before.is_some_and(|before| before.has_same_status(&observed));
+        let has_other_demand = before.is_some_and(|before| before.demand != observed.demand);
         let drift = |observed: &NodeObservation| {
             observed.system.as_ref().map(|system| system.drift.clone()).unwrap_or_default()
         };
@@ -171,7 +172,8 @@ impl Observations {
             }
         }
         self.nodes.insert(node.clone(), observed);
-        if visible {
+        // The index also wakes the reconcile loop, for which held requests wait.
+        if visible || has_other_demand {
             self.bump_index(now);
         }
     }

@@ -3,6 +3,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Job, Millis, Schedule, ServiceName, Timestamp};
 
 use super::dependencies::{UnmetDependency, unmet};
+use super::on_demand::{DEPENDENCY_TIMEOUT, uses_waking_service};
 use crate::observe::Observations;
 use crate::state::{JobRecord, JobStep};
 use crate::{Command, State};
@@ -146,6 +147,8 @@ impl JobView<'_> {
         let waits = run.open().is_some()
             || next_attempt_at(self.job, run) > self.now
             || run.started.is_none() && unmet(self.state, &self.job.after).is_some()
+            || self.now - run.requested < DEPENDENCY_TIMEOUT
+                && uses_waking_service(self.state, self.seen, self.name, &self.job.unit)
             || self.state.holders.of_service(self.name).next().is_some()
             || self.state.placed.has_service(self.name.as_str());
         (!waits).then_some(JobStep::Attempt { run: run.number })

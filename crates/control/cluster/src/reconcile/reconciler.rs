@@ -9,6 +9,7 @@ use super::batches::PlacementBatches;
 use super::drain::DrainMoves;
 use super::evacuations::{self, FailedEvacuations};
 use super::incremental_planner::IncrementalPlanner;
+use super::on_demand::IdleTimers;
 use super::safe_moves::SafeMoves;
 use super::volumes::{self, VolumeSync};
 use super::{
@@ -60,6 +61,7 @@ pub struct Reconciler {
     failed_evacuations: FailedEvacuations,
     volumes: VolumeSync,
     backups: BackupAgenda,
+    idle_timers: IdleTimers,
     /// The moves away from draining nodes.
     drain_moves: DrainMoves,
     /// The moves of a rebalance that were tried last.
@@ -225,6 +227,7 @@ impl Reconciler {
                     rollouts::due(state, seen, self.planner.desired_replicas(), &mut self.next_rollout, now);
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
+                commands.extend(self.idle_timers.due(state, seen, &self.backups, now));
                 if commands.is_empty() && self.volumes.is_done(state, seen) {
                     commands.extend(recovery::due(state, seen, now));
                 }

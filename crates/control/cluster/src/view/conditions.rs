@@ -27,6 +27,7 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
     all.extend(status.services.iter().filter_map(|service| unhealthy(state, seen, service)));
     all.extend(network::conditions(state, seen));
+    all.extend(status.services.iter().filter_map(|service| super::floating_ips::condition(state, seen, service)));
     all.extend(oversized_volumes(state, seen));
     all.extend(failed_loads(state, seen));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
@@ -56,6 +57,7 @@ pub(super) fn recorded_conditions(
         all.extend(failed_rollout("base", base.name.as_str(), base.outcome(), &base.rollout.message));
     }
     all.extend(state.spec.iter().flat_map(|spec| dangling_references(spec)));
+    all.extend(state.spec.iter().flat_map(|spec| super::routes::route_conditions(spec)));
     all.extend(state.disaster_recovery_conditions(now));
     all.extend(failed_backups(state));
     all.extend(status.jobs.iter().filter_map(failed_job));
@@ -234,6 +236,9 @@ fn unhealthy(state: &State, seen: &Observations, service: &ServiceStatus) -> Opt
         }
     };
     let replica = icefield_placement::ReplicaId::new(name.clone(), failing.index);
+    if crate::reconcile::is_waking(state, seen, &replica) {
+        return None;
+    }
     Some(match state.replica_recovery_hint(&replica) {
         Some(hint) if !cause.contains(&hint) => condition.hint(format!("if its node is gone for good, {hint}")),
         _ => condition,

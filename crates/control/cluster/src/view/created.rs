@@ -28,7 +28,9 @@ pub(super) fn quota(quota: &Quota) -> String {
     ];
     let priority = (quota.max_priority != 0).then(|| format!("priorities up to {}", quota.max_priority));
     let others = quota.resources.iter().map(|(resource, max)| format!("{resource} {max}"));
-    let limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
+    let mut limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
+    limits.extend(quota.domains.iter().map(|host| format!("domain {host}")));
+    limits.extend(quota.ports.iter().map(|port| format!("port {port}")));
     match &quota.team {
         _ if limits.is_empty() => "no quota".into(),
         Some(team) => format!("together with {team}: {}", limits.join(", ")),
@@ -43,6 +45,9 @@ pub(super) fn service(service: &Service) -> String {
     }];
     let routes = service.gateway.as_ref().map(|gateway| (gateway.routes.len() + gateway.streams.len()) as u64);
     parts.extend(routes.map(|routes| format!("a gateway with {}", count(routes, "route"))));
+    let floating = service.gateway.as_ref().and_then(|gateway| gateway.floating_ip.as_ref());
+    parts.extend(floating.map(|floating| format!("floating IP {}", floating.address)));
+    parts.extend(service.gateway.iter().flat_map(|gateway| &gateway.domain).map(|domain| format!("domain {domain}")));
     parts.extend(service.namespace.as_ref().map(|namespace| format!("namespace {namespace}")));
     if service.priority != 0 {
         parts.push(format!("priority {}", service.priority));

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{ReplicaReport, ReplicaState, ReplicaStatus, ServiceStatus};
 use icefield_placement::{Assignment, ReplicaId};
-use icefield_spec::{Name, ReplicaIndex, ServiceName};
+use icefield_spec::{Autoscale, Name, ReplicaIndex, ServiceName};
 
 use super::rollout::status_of;
 use crate::State;
@@ -48,10 +48,11 @@ pub(super) fn service_status(
         namespace: declared.and_then(|service| service.namespace.clone()),
         priority: declared.map_or(0, |service| service.priority),
         desired: u32::try_from(own.len()).unwrap_or(u32::MAX),
-        auto: declared.and_then(|service| service.autoscale.as_ref()).map(|auto| [auto.min, auto.max]),
+        auto: declared.and_then(|service| service.autoscale.as_ref()).map(Autoscale::bounds),
         size: declared
             .filter(|service| service.unit.autosize.is_some())
             .map(|service| super::sizing(state, name, &service.unit)),
+        floating_ip: super::floating_ips::status(state, seen, name),
         scale: state.scales.get(name).cloned(),
         running: counted(&|row| row.state.is_running()),
         healthy: counted(&healthy),

@@ -1,7 +1,7 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::PlannedChange;
-use icefield_spec::{Spec, StackName};
+use icefield_spec::{ServiceRoute, Spec, StackName};
 use serde::Serialize;
 
 use super::created;
@@ -67,7 +67,20 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     compare(&mut changes, "service", &before.services, &after.services, created::service);
     compare(&mut changes, "job", &before.jobs, &after.jobs, created::job);
     compare(&mut changes, "log sink", &before.log_sinks, &after.log_sinks, created::log_sink);
+    compare(&mut changes, "SLOs of", &before.stack_objectives, &after.stack_objectives, |_| "set by the fleet".into());
+    compare_routes(&mut changes, before, after);
     changes
+}
+
+/// Adds the routes that the shared gateway starts or stops to serve. No declaration shows implicit routes, or the effect of a grant.
+fn compare_routes(changes: &mut Vec<PlannedChange>, before: &Spec, after: &Spec) {
+    let [old, new]: [BTreeSet<&ServiceRoute>; 2] =
+        [before, after].map(|spec| spec.ingress.routes.iter().filter(|route| route.rejection.is_none()).collect());
+    for (action, routes) in [("delete", old.difference(&new)), ("create", new.difference(&old))] {
+        for ServiceRoute { service, host, path, .. } in routes {
+            changes.push(change("route", &format!("{host}{path}"), action, format!("of {service}")));
+        }
+    }
 }
 
 pub(super) fn change(kind: &str, name: &dyn std::fmt::Display, action: &str, reason: String) -> PlannedChange {

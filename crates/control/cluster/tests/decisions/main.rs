@@ -13,6 +13,7 @@ mod commands;
 mod daemons;
 mod declare;
 mod default_surge;
+mod disk_quotas;
 mod drains;
 mod evacuations;
 mod external_solvers;

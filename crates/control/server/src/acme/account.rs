@@ -9,50 +9,65 @@ use http_body_util::BodyExt as _;
 use hyper::Request;
 use hyper::header::USER_AGENT;
 use icefield_client::{read_body, send_untrusted};
+use icefield_cluster::state::SecretId;
 use icefield_spec::{Acme, Name};
 use instant_acme::{Account, BodyWrapper, BytesResponse, HttpClient, NewAccount};
+use tokio::sync::Mutex;
 
-use super::{AcmeError, load, store};
+use super::{AcmeError, record};
 use crate::http::App;
-use crate::monitoring::ExternalError;
+use crate::monitoring::{ExternalClients, ExternalError, secret};
 
 /// The largest response of a CA, in bytes. A chain of certificates has about 4 KiB.
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
-/// Returns the account for a CA and a contact address, and registers one if there is none.
-pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
-    let name = Name::new(Acme::SECRET).map_err(|_| AcmeError::Cluster)?;
-    let mut accounts: BTreeMap<String, serde_json::Value> = load(app, &name).await?;
-    let key = format!("{} {}", acme.directory, acme.email);
-    let builder = Account::builder_with_http(Box::new(Transport(Arc::clone(app))));
-    if let Some(credentials) = accounts.get(&key).and_then(|json| serde_json::from_str(&json.to_string()).ok()) {
-        return Ok(builder.from_credentials(credentials).await?);
+/// The lock that keeps concurrent orders from registering an account each.
+#[derive(Default)]
+pub(super) struct AcmeAccounts(Mutex<()>);
+
+impl AcmeAccounts {
+    /// Returns the account for a CA and a contact address, and registers one if there is none.
+    pub(super) async fn get(&self, app: &App, acme: &Acme) -> Result<Account, AcmeError> {
+        let name = Name::new(Acme::SECRET).map_err(ExternalError::other)?;
+        let key = format!("{} {}", acme.directory, acme.email);
+        // New clients read the CA bundle again, so a private CA's root needs no restart.
+        let transport = Transport(Arc::new(ExternalClients::new(&app.extras.authorities)));
+        let builder = Account::builder_with_http(Box::new(transport));
+        let guard = self.0.lock().await;
+        let mut accounts: BTreeMap<String, serde_json::Value> = BTreeMap::new();
+        if app.group.state().await.secrets.newest(&SecretId { namespace: None, name: name.clone() }).is_some() {
+            accounts = serde_json::from_slice(secret(app, &name).await?.reveal()).unwrap_or_default();
+        }
+        if let Some(credentials) = accounts.get(&key).and_then(|json| serde_json::from_str(&json.to_string()).ok()) {
+            drop(guard);
+            return Ok(builder.from_credentials(credentials).await?);
+        }
+        let contact = format!("mailto:{}", acme.email);
+        let wanted = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
+        let (account, credentials) = builder.create(&wanted, acme.directory.clone(), None).await?;
+        accounts.insert(key, serde_json::to_value(credentials)?);
+        record::store(app, &name, &accounts).await?;
+        Ok(account)
     }
-    let contact = format!("mailto:{}", acme.email);
-    let wanted = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder.create(&wanted, acme.directory.clone(), None).await?;
-    accounts.insert(key, serde_json::to_value(credentials).map_err(|_| AcmeError::Cluster)?);
-    store(app, &name, &accounts).await?;
-    Ok(account)
 }
 
 /// Adapts the server's external HTTP client, with its timeouts and size limits, to the ACME library.
-struct Transport(Arc<App>);
+struct Transport(Arc<ExternalClients>);
 
 impl HttpClient for Transport {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
-        let app = Arc::clone(&self.0);
-        Box::pin(async move { send(&app, request).await.map_err(|error| instant_acme::Error::Other(error.into())) })
+        let clients = Arc::clone(&self.0);
+        Box::pin(async move { send(&clients, request).await.map_err(|error| instant_acme::Error::Other(error.into())) })
     }
 }
 
-async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, ExternalError> {
+async fn send(clients: &ExternalClients, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, ExternalError> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(ExternalError::other)?.to_bytes();
-    let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
+    let request = clients.request(head.method, &head.uri.to_string()).await?;
     let response = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
     parts.status = response.status();

@@ -1,33 +1,46 @@
 //! Issuance and renewal of gateway certificates through ACME (RFC 8555), run by the leader.
 //!
-//! Everything that must outlive a leader is a secret: the accounts, and for each gateway its certificates with the open challenges. So
-//! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made again.
+//! Everything that must outlive a leader is a secret: the accounts, and one `record` for each certificate. So they are sealed, are in
+//! backups, and reach the gateway's nodes like any secret. The leader compares the records with the routes (`plan`), and starts a task for
+//! each certificate that is due (`order`). Only that task writes the record. An order that an election interrupts is made again.
 
 mod account;
+mod budget;
+mod challenge;
+mod lego;
 mod order;
+mod plan;
+mod record;
+mod status;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{Condition, ConditionKind, EventKind, NodeState, ReplicaState, SecretValue, Severity};
+use icefield_api::{Condition, ConditionKind, Severity};
+use icefield_cluster::State;
 use icefield_cluster::observe::FindingSource;
-use icefield_cluster::state::SecretId;
-use icefield_raft::Leader;
-use icefield_spec::{Acme, AcmeChallenge, Gateway, IssuedCertificates, Name, ServiceName};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
+use icefield_raft::{Leader, blocking};
+use icefield_spec::{Millis, Name, Timestamp};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
 
-use self::order::HostOrder;
-use crate::http::{ApiError, App, set_own_secret};
-use crate::monitoring::{ExternalError, add_event, secret, set_findings};
+use self::budget::OrderBudgets;
+use self::order::CertificateIssuer;
+use self::plan::{CertificatePlan, WantedCertificate};
+pub(crate) use self::status::certificate_statuses;
+use crate::http::{ApiError, App};
+use crate::monitoring::{ExternalError, set_findings};
 
-/// The initial backoff for a host name. It quadruples with each failure, which stays within Let's Encrypt's limit of five failures an hour.
-const MIN_BACKOFF: Duration = Duration::from_secs(60);
-const MAX_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
-/// The maximum number of host names that are ordered together.
-const BATCH: usize = 10;
+/// The minimum time between two passes.
+const TICK: Duration = Duration::from_millis(500);
+/// The maximum time between two passes.
+const RESYNC_INTERVAL: Millis = Millis::new(60_000);
+/// The maximum number of orders that start in one pass, because CAs limit the requests per second.
+const MAX_STARTS: usize = 4;
+/// The maximum number of concurrent orders.
+const MAX_ORDERS: usize = 64;
+const MAX_ORDERS_PER_TEAM: usize = 16;
 
 /// The reason why a certificate was not issued.
 #[derive(Debug, thiserror::Error)]
@@ -40,32 +53,33 @@ enum AcmeError {
     Rejected(String),
     #[error("the ACME server {0}")]
     Unexpected(&'static str),
-    #[error("cannot read or write ACME data in the cluster state")]
-    Cluster,
+    #[error("no replica of the gateway is healthy")]
+    NoReplica,
+    #[error("the DNS-01 challenge failed")]
+    Dns,
+    #[error("cannot store ACME data in the cluster state: {0}")]
+    Storage(String),
 }
 
 impl From<ApiError> for AcmeError {
-    fn from(_: ApiError) -> Self {
-        Self::Cluster
+    fn from(error: ApiError) -> Self {
+        Self::Storage(error.message().into())
     }
 }
 
-/// The retry state of one host name.
-struct Backoff {
-    /// The ACME settings of the failed attempt. Changing them bypasses the backoff.
-    acme: Acme,
-    error: String,
-    delay: Duration,
-    until: Instant,
+impl From<serde_json::Error> for AcmeError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Storage(error.to_string())
+    }
 }
 
-/// One issuance pass for a gateway.
-struct Round<'a> {
-    app: &'a Arc<App>,
-    name: &'a ServiceName,
-    acme: &'a Acme,
-    secret: Name,
-    failures: &'a mut BTreeMap<String, Backoff>,
+/// The orders of one term. Dropping it cancels them.
+struct OrderScheduler {
+    issuer: Arc<CertificateIssuer>,
+    tasks: JoinSet<()>,
+    /// The team and the task of each running order, by its secret.
+    running: BTreeMap<Name, (Option<String>, AbortHandle)>,
+    budgets: OrderBudgets,
 }
 
 /// Manages certificates whenever this server is the leader, until cancelled.
@@ -83,147 +97,87 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 async fn run_as_leader(app: &Arc<App>) {
-    let mut failures: BTreeMap<ServiceName, BTreeMap<String, Backoff>> = BTreeMap::new();
+    let mut scheduler = OrderScheduler {
+        issuer: Arc::new(CertificateIssuer::new(Arc::clone(app))),
+        tasks: JoinSet::new(),
+        running: BTreeMap::new(),
+        budgets: OrderBudgets::default(),
+    };
     loop {
-        sleep(Duration::from_secs(2)).await;
-        // The failed orders of a standby would use up the original's rate limits.
-        let Some(spec) = app.group.state().await.spec_unless_standby().cloned() else { continue };
-        for (name, gateway) in spec.gateways() {
-            let Some((acme, secret)) = gateway.acme(name) else { continue };
-            Round { app, name, acme, secret, failures: failures.entry(name.clone()).or_default() }.run(gateway).await;
-        }
-        failures.retain(|name, _| spec.gateways().any(|(own, gateway)| own == name && gateway.acme(name).is_some()));
-        set_findings(app, FindingSource::Acme, failures.iter().filter_map(condition).collect()).await;
-    }
-}
-
-/// Returns the condition of a gateway whose last order for a host name has failed.
-fn condition((gateway, failures): (&ServiceName, &BTreeMap<String, Backoff>)) -> Option<Condition> {
-    let (host, Backoff { error, .. }) = failures.first_key_value()?;
-    let message = format!("gateway {gateway} cannot obtain a certificate for {host}: {error}");
-    Some(Condition::new(ConditionKind::CertificateInvalid, Severity::Ticket, format!("service/{gateway}"), message))
-}
-
-impl Round<'_> {
-    async fn run(mut self, gateway: &Gateway) {
-        let Ok(mut issued) = load::<IssuedCertificates>(self.app, &self.secret).await else { return };
-        let hosts = gateway.hosts();
-        self.failures.retain(|host, failure| hosts.contains(host.as_str()) && failure.acme == *self.acme);
-        let is_due = |host: &&str| {
-            let known = issued.certificates.get(*host).filter(|known| known.directory == self.acme.directory);
-            known.is_none_or(|known| known.renew <= self.app.clock.now())
-                && self.failures.get(*host).is_none_or(|failure| failure.until <= Instant::now())
-        };
-        let due: Vec<&str> = hosts.iter().copied().filter(is_due).take(BATCH).collect();
-        if due.is_empty() {
-            return;
-        }
-        if !self.is_ready().await {
-            // The status of a large cluster is too expensive to be asked for all the time.
-            return sleep(Duration::from_secs(3)).await;
-        }
-        // The certificate of a route that is gone is kept for a while, because CAs limit how often they issue the same one.
-        let mut room = Acme::MAX_HOSTS / 2;
-        issued.certificates.retain(|host, known| {
-            let is_kept = known.renew > self.app.clock.now() && room > 0;
-            room -= usize::from(is_kept && !hosts.contains(host.as_str()));
-            is_kept || hosts.contains(host.as_str())
-        });
-        let mut open: BTreeSet<&str> = due.iter().copied().collect();
-        if let Err(error) = self.issue(&mut issued, &mut open).await {
-            for host in open {
-                self.fail(host, &error).await;
-            }
-        }
-    }
-
-    /// Orders the certificates for the hosts in `open`, and takes each out of it once its result is reported.
-    async fn issue(&mut self, issued: &mut IssuedCertificates, open: &mut BTreeSet<&str>) -> Result<(), AcmeError> {
-        let account = account::of(self.app, self.acme).await?;
-        let mut orders = Vec::new();
-        (issued.http, issued.tls_alpn) = Default::default();
-        for host in open.clone() {
-            match HostOrder::place(&account, self.acme, host, issued).await {
-                Ok(order) => orders.push((host, order)),
-                Err(error) => {
-                    open.remove(host);
-                    self.fail(host, &error).await;
-                }
-            }
-        }
-        if !issued.http.is_empty() || !issued.tls_alpn.is_empty() {
-            store(self.app, &self.secret, issued).await?;
-            self.wait_for_nodes().await;
-        }
-        for (host, order) in orders {
-            match order.finish(self.app, self.acme).await {
-                Ok(certificate) => {
-                    issued.certificates.insert(host.into(), certificate);
-                    store(self.app, &self.secret, issued).await?;
-                    self.failures.remove(host);
-                    self.record_event(format!("a certificate for {host} was issued")).await;
-                }
-                Err(error) => self.fail(host, &error).await,
-            }
-            open.remove(host);
-        }
-        Ok(())
-    }
-
-    /// True if a replica can serve challenges, and all running ones have their node's latest config. CAs rate-limit failed validations.
-    async fn is_ready(&self) -> bool {
-        if matches!(self.acme.challenge, AcmeChallenge::Dns(_)) {
-            return true;
-        }
-        let Ok(status) = self.app.status(self.app.group.state().await).await else { return false };
-        let replicas =
-            status.services.iter().filter(|service| service.name == *self.name).flat_map(|service| &service.replicas);
-        let healthy = replicas.filter(|replica| replica.state == ReplicaState::Healthy);
-        let names: BTreeSet<&Name> = healthy.filter_map(|replica| replica.node.as_ref()).collect();
-        let mut nodes = status.nodes.iter().filter(|node| node.state == NodeState::Ready && names.contains(&node.name));
-        !names.is_empty() && nodes.all(|node| node.applied == Some(node.generation))
-    }
-
-    /// Waits until the replicas have the challenges.
-    async fn wait_for_nodes(&self) {
-        for _ in 0..15 {
-            if self.is_ready().await {
+        sleep(TICK).await;
+        // This comes first, so that the state has the results of all orders that count as finished.
+        while scheduler.tasks.try_join_next().is_some() {}
+        scheduler.running.retain(|_, (_, task)| !task.is_finished());
+        let Ok(state) = app.state().await else { continue };
+        let spec = state.spec_unless_standby().cloned();
+        let secrets = Arc::clone(&state.secrets);
+        let next_pass = scheduler.pass(app, state).await;
+        while app.clock.now() < next_pass && scheduler.tasks.try_join_next().is_none() {
+            let state = app.group.state().await;
+            let is_same_spec = state.spec_unless_standby().map(Arc::as_ptr) == spec.as_ref().map(Arc::as_ptr);
+            if !is_same_spec || !Arc::ptr_eq(&state.secrets, &secrets) {
                 break;
             }
-            sleep(Duration::from_secs(1)).await;
+            sleep(TICK).await;
         }
-        // An agent fetches the secret after the node config, and debounces changes before it writes them.
-        sleep(Duration::from_secs(3)).await;
-    }
-
-    async fn fail(&mut self, host: &str, error: &AcmeError) {
-        let delay = self.failures.get(host).map_or(MIN_BACKOFF, |failure| (failure.delay * 4).min(MAX_BACKOFF));
-        self.failures.insert(
-            host.into(),
-            Backoff { acme: self.acme.clone(), error: error.to_string(), delay, until: Instant::now() + delay },
-        );
-        self.record_event(format!(
-            "cannot obtain a certificate for {host}, retrying in {} min: {error}",
-            delay.as_secs() / 60
-        ))
-        .await;
-    }
-
-    async fn record_event(&self, message: String) {
-        add_event(self.app, EventKind::Trust, format!("service {}", self.name), message).await;
     }
 }
 
-/// Reads one of the servers' own secrets. One that does not exist or has another format gives the default.
-async fn load<T: DeserializeOwned + Default>(app: &App, name: &Name) -> Result<T, AcmeError> {
-    if app.group.state().await.secrets.newest(&SecretId { namespace: None, name: name.clone() }).is_none() {
-        return Ok(T::default());
+impl OrderScheduler {
+    /// Starts the orders that are due, deletes obsolete records and reports conditions. Returns the time of the next pass.
+    async fn pass(&mut self, app: &Arc<App>, state: Arc<State>) -> Timestamp {
+        let now = app.clock.now();
+        let mut next_pass = now + RESYNC_INTERVAL;
+        let reader = Arc::clone(app);
+        let plan = blocking(move || CertificatePlan::of(&state, &record::load_all(&reader, &state)?, now)).await;
+        let Ok(Some(plan)) = plan else { return next_pass };
+        let mut conditions: Vec<Condition> = plan.wanted.iter().flat_map(|wanted| wanted.conditions(now)).collect();
+        let mut started = 0;
+        for wanted in plan.wanted {
+            if wanted.due() > now || started == MAX_STARTS {
+                next_pass = next_pass.min(wanted.due());
+            } else if self.has_capacity(&wanted) {
+                if let Some(team) = &wanted.team
+                    && !wanted.is_routine_renewal()
+                    && !self.budgets.spend(team, now)
+                {
+                    let message =
+                        format!("the certificate for {} is queued: {team} has ordered too many", wanted.name());
+                    conditions.extend(wanted.owner_conditions(
+                        ConditionKind::CertificateInvalid,
+                        Severity::Ticket,
+                        &message,
+                    ));
+                    continue;
+                }
+                self.start(wanted);
+                started += 1;
+            }
+        }
+        for secret in plan.obsolete {
+            if !self.running.contains_key(&secret)
+                && let Err(error) = record::remove(app, secret).await
+            {
+                tracing::warn!(%error, "cannot delete an unused certificate");
+            }
+        }
+        conditions.extend(self.issuer.storage_condition());
+        // The status keeps the first condition of each kind and subject.
+        conditions.sort_by_key(|condition| std::cmp::Reverse(condition.severity));
+        set_findings(app, FindingSource::Acme, conditions).await;
+        next_pass
     }
-    let value = secret(app, name).await.map_err(|_| AcmeError::Cluster)?;
-    Ok(serde_json::from_slice(value.reveal()).unwrap_or_default())
-}
 
-async fn store(app: &App, name: &Name, value: &impl Serialize) -> Result<(), AcmeError> {
-    let value = SecretValue::from(serde_json::to_vec(value).map_err(|_| AcmeError::Cluster)?);
-    Ok(set_own_secret(app, name.clone(), &value, "acme").await?)
+    fn has_capacity(&self, wanted: &WantedCertificate) -> bool {
+        !self.running.contains_key(&wanted.secret)
+            && self.running.len() < MAX_ORDERS
+            && self.running.values().filter(|(team, _)| *team == wanted.team).count() < MAX_ORDERS_PER_TEAM
+    }
+
+    fn start(&mut self, wanted: WantedCertificate) {
+        let secret = wanted.secret.clone();
+        let team = wanted.team.clone();
+        let task = self.tasks.spawn(Arc::clone(&self.issuer).order(wanted));
+        self.running.insert(secret, (team, task));
+    }
 }

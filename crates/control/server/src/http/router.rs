@@ -14,8 +14,8 @@ use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
     autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
-    metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, scale, secrets, series, servers,
-    services, sessions, specs, stacks, trust, usage, volume_backups, volume_moves, volumes,
+    metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, routes, scale, secrets, series,
+    servers, services, sessions, specs, stack_rollback, stacks, trust, usage, volume_backups, volume_moves, volumes,
 };
 use super::peer::rpc;
 
@@ -40,6 +40,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetHistory, specs::history),
         route(GetPastSpec, specs::past_spec),
         route(GetReleases, stacks::releases),
+        route(ListStacks, stacks::list),
+        route(RollBackStack, stack_rollback::roll_back),
         route(ListEvents, cluster::events),
         route(AddNote, cluster::note),
         route(ListJobs, jobs::list),
@@ -102,6 +104,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(RevokeTokens, trust::revoke_token),
         route(RecoverAdmin, trust::admin_token),
         route(GetAuditLog, trust::audit),
+        route(ListRoutes, routes::list),
         route(ListSecrets, secrets::list),
         route(SetSecret, secrets::set),
         route(RemoveSecret, secrets::remove),

@@ -59,7 +59,7 @@ pub(crate) struct ExternalClients {
 }
 
 impl ExternalClients {
-    pub(super) fn new(authorities: &Path) -> Self {
+    pub(crate) fn new(authorities: &Path) -> Self {
         Self { authorities: authorities.into(), clients: Default::default() }
     }
 

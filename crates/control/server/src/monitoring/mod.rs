@@ -35,9 +35,9 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::alerts::run_command;
 pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
+pub(crate) use self::probes::secret_certificates;
 pub(crate) use self::prometheus::read_charts;
 pub(crate) use self::rebalance::outlook;
 pub use self::risks::{HardwareReports, RiskTracker};
@@ -48,7 +48,7 @@ use crate::http::App;
 /// The state shared by monitoring tasks and handlers.
 pub(crate) struct Monitoring {
     /// The server's data directory.
-    data: PathBuf,
+    pub(crate) data: PathBuf,
     pub(crate) history: HistoryStore,
     pub(crate) traces: Traces,
     pub(crate) outside: ExternalClients,

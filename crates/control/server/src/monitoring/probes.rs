@@ -13,7 +13,7 @@ use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::ClusterKey;
-use icefield_spec::{Gateway, GatewayTls, IssuedCertificates, Name, ServiceName, Timestamp};
+use icefield_spec::{Gateway, GatewayTls, Name, ServiceName, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::set_findings;
@@ -110,7 +110,7 @@ fn secret_conditions(app: &App, state: &State) -> Vec<Condition> {
             let gateways = state.spec.iter().flat_map(|spec| spec.gateways());
             let now = app.clock.now();
             let conditions = gateways.flat_map(|(name, gateway)| {
-                let certificates = certificates(state, &key, name, gateway).into_iter();
+                let certificates = secret_certificates(state, &key, name, gateway).into_iter();
                 certificates.filter_map(move |(source, pem)| certificate_condition(name, &source, &pem, now))
             });
             conditions.collect()
@@ -124,22 +124,21 @@ fn secret_conditions(app: &App, state: &State) -> Vec<Condition> {
     }
 }
 
-/// Returns the certificates of a gateway as PEM, each with a description of its source.
-fn certificates(state: &State, key: &ClusterKey, name: &ServiceName, gateway: &Gateway) -> Vec<(String, String)> {
+/// Returns the certificates that users have given a gateway as PEM, each with a description of its source.
+pub(crate) fn secret_certificates(
+    state: &State,
+    key: &ClusterKey,
+    name: &ServiceName,
+    gateway: &Gateway,
+) -> Vec<(String, String)> {
     let namespace = state.spec.as_ref().and_then(|spec| spec.services.get(name)?.namespace.clone());
     let open = |secret: &Name| {
         let id = SecretId { namespace: namespace.clone(), name: secret.clone() };
         let value = key.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
         Some(String::from_utf8_lossy(value.reveal()).into_owned())
     };
-    if let Some(GatewayTls::Secrets { secrets }) = &gateway.tls {
-        return secrets.iter().filter_map(|secret| Some((format!("in the secret {secret}"), open(secret)?))).collect();
-    }
-    let issued = gateway.acme(name).and_then(|(_, secret)| serde_json::from_str(&open(&secret)?).ok());
-    let IssuedCertificates { certificates, .. } = issued.unwrap_or_default();
-    let hosts = gateway.hosts();
-    let used = certificates.into_iter().filter(|(host, _)| hosts.contains(host.as_str()));
-    used.map(|(host, issued)| (format!("for {host}"), issued.pem)).collect()
+    let Some(GatewayTls::Secrets { secrets }) = &gateway.tls else { return Vec::new() };
+    secrets.iter().filter_map(|secret| Some((format!("in the secret {secret}"), open(secret)?))).collect()
 }
 
 fn certificate_condition(gateway: &ServiceName, source: &str, pem: &str, now: Timestamp) -> Option<Condition> {

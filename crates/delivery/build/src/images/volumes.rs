@@ -36,8 +36,9 @@ pub(super) fn declare(name: &ServiceName, service: &mut Service) -> Result<(), C
     for sidecar in &mut main.sidecars {
         added.extend(mount_volumes(&mut sidecar.container, &format!("{}:", sidecar.name)).map_err(failed)?);
     }
-    let is_interchangeable =
-        service.autoscale.is_some() || service.update.may_surge() || main.vm.is_some_and(|vm| vm.snapshot);
+    let is_interchangeable = service.autoscale.as_ref().is_some_and(|auto| auto.max > 1)
+        || service.update.may_surge()
+        || main.vm.is_some_and(|vm| vm.snapshot);
     if is_interchangeable && let Some((path, _)) = added.first() {
         return Err(CommandError::new(format!(
             "the image of {name} keeps data in {path}, so the service cannot autoscale, surge or use a snapshot"

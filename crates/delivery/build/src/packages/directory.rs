@@ -53,8 +53,8 @@ pub(super) fn pack_file(
     packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", file.display()), &error))
 }
 
-/// Canonicalizes `path` and checks that it stays under `base`. A symlink in an untrusted project could otherwise exfiltrate this user's
-/// files.
+/// Canonicalizes `path` and checks that it stays under `base`, or in its repository if it begins with `..`. A symlink in an untrusted
+/// project could otherwise exfiltrate this user's files.
 pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let real = |path: PathBuf| {
         std::fs::canonicalize(&path)
@@ -62,7 +62,13 @@ pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     };
     let project = real(base.join("."))?;
     let found = real(base.join(path))?;
-    if !found.starts_with(&project) {
+    if Path::new(path).starts_with("..") {
+        let root = icefield_command::environment::repository_root(&project);
+        if !found.starts_with(root) {
+            let message = format!("{path} is outside the directory {}", root.display());
+            return Err(CommandError::new(message).hint("copy the files into that directory"));
+        }
+    } else if !found.starts_with(&project) {
         let message = format!("{path} resolves through a symlink to outside the directory {}", project.display());
         return Err(CommandError::new(message).hint("copy the files into that directory"));
     }

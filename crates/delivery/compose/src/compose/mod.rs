@@ -69,6 +69,8 @@ pub struct ComposeOptions {
     pub profiles: Vec<String>,
     /// The project's name; by default `COMPOSE_PROJECT_NAME`, the file's `name`, or the directory's name.
     pub name: Option<String>,
+    /// True to serve the project's website through the shared gateway, and to publish no ports.
+    pub route_website: bool,
 }
 
 /// The result of a conversion.
@@ -113,7 +115,7 @@ pub enum SecretSource {
 /// # Errors
 /// Compose would reject the project too, or it exceeds a limit. Settings without a counterpart are notes, not errors.
 pub fn convert(options: &ComposeOptions, files: &dyn ProjectFiles) -> Result<ComposeConversion, ComposeError> {
-    project::translate(load::load(options, files)?, &options.directory, files)
+    project::translate(load::load(options, files)?, options, files)
 }
 
 /// An error loading a Compose project.

@@ -8,9 +8,10 @@ use icefield_spec::{BindUpload, Revision};
 use super::load::LoadedProject;
 use super::mounts::VolumeBacking;
 use super::networks::allow_rules;
+use super::ports::WebsitePort;
 use super::relations::Relations;
 use super::service::{Role, ServiceDraft, ServiceReader};
-use super::{ComposeConversion, ComposeError, ProjectFiles, SecretSource, keys, paths};
+use super::{ComposeConversion, ComposeError, ComposeOptions, ProjectFiles, SecretSource, keys, paths};
 use crate::notes::Notes;
 use crate::notes::Severity::{Blocking, Changed, Info};
 use crate::starlark::{quote, valid_name};
@@ -64,6 +65,10 @@ pub(super) struct ProjectContext<'a> {
     pub(super) secret_names: NameTable,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) notes: Notes,
+    /// False if the project is reached only through the gateway.
+    pub(super) publishes_ports: bool,
+    /// The port that gets a route instead of being published.
+    pub(super) website: Option<WebsitePort>,
 }
 
 impl ProjectContext<'_> {
@@ -93,9 +98,10 @@ impl ProjectContext<'_> {
 
 pub(super) fn translate(
     mut project: LoadedProject,
-    directory: &Path,
+    options: &ComposeOptions,
     files: &dyn ProjectFiles,
 ) -> Result<ComposeConversion, ComposeError> {
+    let directory = options.directory.as_path();
     let relations = Relations::resolve(&mut project)?;
     charge_copies(&mut project)?;
     report_definitions(&mut project);
@@ -112,6 +118,8 @@ pub(super) fn translate(
         secret_names: names_in("secrets"),
         secrets: BTreeMap::new(),
         notes,
+        publishes_ports: !options.route_website,
+        website: if options.route_website { WebsitePort::find(&services) } else { None },
     };
     let mut service_names = NameTable::new(services.keys());
     let mut drafts = BTreeMap::new();

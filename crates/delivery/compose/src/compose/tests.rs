@@ -189,3 +189,24 @@ proptest! {
         prop_assert!(!code(&starlark).contains("evil") && !starlark.contains('\r'), "{starlark}");
     }
 }
+
+#[test]
+fn only_an_unambiguous_public_website_gets_a_route() {
+    for (web, admin, route) in [
+        ("'8080:80'", "'80:9000', '[::]:80:9000'", Some(r#"[route("/*", to = "admin:http")],"#)),
+        ("'5000:5000'", "'8081:8080'", Some(r#"[route("/*", to = "web:http")],"#)),
+        ("'127.0.0.1:80:80'", "'5432:5432'", None),
+        ("", "'3000:3000', '8000:8000'", None),
+    ] {
+        let text = format!("services: {{web: {{image: i, ports: [{web}]}}, admin: {{image: i, ports: [{admin}]}}}}");
+        let options =
+            ComposeOptions { directory: "/srv/test".into(), route_website: true, ..ComposeOptions::default() };
+        let starlark = convert(&options, &SingleFile(&text)).unwrap().starlark("test");
+        let routes: Vec<_> = starlark.lines().filter_map(|line| line.strip_prefix("    routes = ")).collect();
+        assert_eq!(routes, route.as_slice(), "{starlark}");
+        assert!(!starlark.contains("publish =") && starlark.contains("is open only within"), "{starlark}");
+        // Another port named http could get the default route.
+        assert_eq!(starlark.matches("ports =").count(), routes.len(), "{starlark}");
+        assert_evaluates(&starlark);
+    }
+}

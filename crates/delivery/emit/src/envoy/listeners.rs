@@ -62,7 +62,10 @@ impl EnvoyGateway<'_> {
             "max_request_headers_kb": 64,
             "request_headers_timeout": "60s",
             "stream_idle_timeout": "0s",
-            "common_http_protocol_options": {"idle_timeout": "60s", "headers_with_underscores_action": "DROP_HEADER"},
+            "common_http_protocol_options": {
+                "idle_timeout": seconds(self.gateway.idle_timeout.unwrap_or(Gateway::IDLE_TIMEOUT)),
+                "headers_with_underscores_action": "DROP_HEADER",
+            },
             "http_protocol_options": {"accept_http_10": true},
             "http2_protocol_options": {"max_concurrent_streams": 100},
             "upgrade_configs": [{"upgrade_type": "websocket"}],
@@ -116,8 +119,11 @@ impl EnvoyGateway<'_> {
                 "server_uri": {"uri": "http://auth", "cluster": cluster_name(to, false), "timeout": timeout},
                 "path_override": path,
                 "authorization_request": {"headers_to_add": added.map(|(key, value)| json!({"key": key, "value": value}))},
-                // A list must not be empty.
-                "authorization_response": {"allowed_upstream_headers": {"patterns": Vec::from_iter(given.chain([json!({"exact": "-"})]))}},
+                "authorization_response": {
+                    // A list must not be empty.
+                    "allowed_upstream_headers": {"patterns": Vec::from_iter(given.chain([json!({"exact": "-"})]))},
+                    "allowed_client_headers_on_success": {"patterns": [{"exact": "set-cookie"}]},
+                },
             });
             let all = json!({"patterns": [{"safe_regex": {"regex": ".*"}}]});
             let check = json!({"http_service": service, "allowed_headers": all, "status_on_error": {"code": 503}});

@@ -92,6 +92,15 @@ impl EnvoyGateway<'_> {
                 notes.push(format!("Envoy reads users from {}, as `htpasswd -s` writes them", secret_file(secret)));
             }
         }
+        if gateway.floating_ip.is_some() {
+            notes.push("floating_ip is ignored: run keepalived beside Envoy".into());
+        }
+        for route in gateway.routes.iter().filter(|route| route.sticky.is_some()) {
+            notes.push(format!("sticky is ignored: Envoy balances each request for {}", route.pattern()));
+        }
+        if gateway.send_timeout.is_some() {
+            notes.push("send_timeout is ignored: Envoy waits for a client that does not read".into());
+        }
         if !gateway.trusted_proxies.is_empty() {
             notes.push("trusted_proxies is ignored: Envoy uses the peer address as the client address".into());
         }

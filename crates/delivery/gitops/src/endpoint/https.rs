@@ -79,6 +79,12 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
             Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
         };
     }
+    if head.uri.path().ends_with("/info/lfs/objects/batch") {
+        let body = serde_json::json!({ "message": crate::NO_LFS_SERVER });
+        let mut response = text(StatusCode::NOT_IMPLEMENTED, &body.to_string());
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/vnd.git-lfs+json"));
+        return response;
+    }
     let Some(request) = git_request(&head) else {
         return text(
             StatusCode::NOT_FOUND,

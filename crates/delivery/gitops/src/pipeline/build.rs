@@ -4,38 +4,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
 use std::io::{BufRead as _, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use icefield_api::operations::GetCaller;
 use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
 use icefield_build::packages::{publish, send_from};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
-use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
+use icefield_command::{CommandError, ROOT_FILE};
 use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{Image, ImageReference, Spec, StackName, StorePath};
 
-use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, VARIABLES, units};
+use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, EvaluationInput, VARIABLES, units};
 use super::{Pipeline, open_packages};
-use crate::{Sandbox, team_context};
+use crate::checkout::Checkout;
+use crate::{Exposure, Sandbox, team_context};
 
 /// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
 
-/// A checked-out commit, and the stack to deploy it as.
+/// The stack to deploy a commit as, and the inputs of its evaluation.
 pub(super) struct Commit<'a> {
     /// The stack; `None` for the fleet's.
     pub(super) stack: Option<&'a StackName>,
     pub(super) branch: &'a BranchName,
-    /// The checkout directory, and the stack's subdirectory in it.
-    pub(super) source: (&'a Path, &'a str),
+    /// The stack's directory in the repository; empty for the root.
+    pub(super) directory: &'a str,
     pub(super) variables: &'a BTreeMap<String, String>,
 }
 
 impl Pipeline<'_> {
     /// Builds the spec of a commit. Stores its packages in the session directory, and publishes its closures for nodes.
-    pub(super) fn build(&self, commit: &Commit<'_>, is_dry_run: bool) -> Result<Spec, CommandError> {
+    pub(super) fn build(
+        &self,
+        commit: &Commit<'_>,
+        checkout: &mut Checkout<'_>,
+        is_dry_run: bool,
+    ) -> Result<Spec, CommandError> {
         let session = self.session;
         let applied_spec = session.wait(applied_spec(self.client));
         let (policy, team) = match commit.stack {
@@ -44,10 +50,17 @@ impl Pipeline<'_> {
                 applied_spec.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
             }
         };
-        let step = BuildStep::Evaluate { team, branch: commit.branch.clone(), variables: commit.variables.clone() };
-        let mut job = BuildJob { directory: commit.source.1.to_owned(), policy, step };
+        let step = BuildStep::ListSharedPaths { team: team.clone(), variables: commit.variables.clone() };
+        let mut job = BuildJob { directory: commit.directory.to_owned(), policy, step };
+        self.check_out(checkout, &job)?;
+        job.step = BuildStep::Evaluate(EvaluationInput {
+            team,
+            branch: commit.branch.clone(),
+            variables: commit.variables.clone(),
+            exposure: self.exposure()?,
+        });
         let mut scratch = session.new_path("scratch");
-        let mut response = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
+        let mut response = self.run(&job, checkout.root(), &session.new_path("work"), &scratch)?;
         if response.packages.is_none() {
             let logins = required_logins(&mut response.spec).into_iter().map(|request| {
                 let login = session.wait(self.client.registry_login(&request))?;
@@ -62,7 +75,7 @@ impl Pipeline<'_> {
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
             let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
             scratch = session.new_path("scratch");
-            response = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
+            response = self.run(&job, checkout.root(), &session.directories.builds(team)?, &scratch)?;
         }
         let BuildResponse { spec, packages } = response;
         // This drops all bases, because their systems would be imported without verification.
@@ -78,6 +91,41 @@ impl Pipeline<'_> {
         Ok(spec)
     }
 
+    /// Checks out the directory of `job`, and the other paths that it lists.
+    fn check_out(&self, checkout: &mut Checkout<'_>, job: &BuildJob) -> Result<(), CommandError> {
+        const MAX_EVALUATIONS: usize = 32;
+        const MAX_LIST_SIZE: u64 = 256 << 10;
+        checkout.add(&[PathBuf::from(&job.directory)])?;
+        let directory = checkout.root().join(&job.directory);
+        if !directory.is_dir() {
+            return Err(CommandError::new(format!("the commit has no directory {}", job.directory)));
+        }
+        if directory == checkout.root() || !directory.join(ROOT_FILE).exists() {
+            return Ok(());
+        }
+        // A shared file can name further ones, which shows only once it is there.
+        for _ in 0..MAX_EVALUATIONS {
+            let work = self.session.new_path("work");
+            let scratch = self.session.new_path("scratch");
+            let paths: Vec<PathBuf> = self.run_worker(job, checkout.root(), &work, &scratch, |output| {
+                Ok(serde_json::from_reader(BufReader::new(output.take(MAX_LIST_SIZE)))?)
+            })?;
+            if !checkout.add(&paths)? {
+                return Ok(());
+            }
+        }
+        Err(CommandError::new(format!(
+            "files outside {} are nested more than {MAX_EVALUATIONS} loads deep",
+            job.directory
+        )))
+    }
+
+    /// Returns the way in which clients of this cluster reach an application without a config file.
+    fn exposure(&self) -> Result<Exposure, CommandError> {
+        let has_domain = self.session.wait(self.client.routes())?.domain.is_some();
+        Ok(if has_domain { Exposure::Route } else { Exposure::NodePort })
+    }
+
     /// Sends packages of the session to the cluster.
     pub(super) fn send<'a>(&self, paths: impl IntoIterator<Item = &'a StorePath>) -> Result<(), CommandError> {
         let packages = open_packages(&self.session.packages())?;
@@ -85,6 +133,19 @@ impl Pipeline<'_> {
     }
 
     fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildResponse, CommandError> {
+        let packages = open_packages(&self.session.packages())?;
+        self.run_worker(job, source, work, scratch, |output| receive(output, &packages, job.policy.build_disk.get()))
+    }
+
+    /// Runs a job in a sandbox. `read` parses its response.
+    fn run_worker<T: Send>(
+        &self,
+        job: &BuildJob,
+        source: &Path,
+        work: &Path,
+        scratch: &Path,
+        read: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send,
+    ) -> Result<T, CommandError> {
         let (build, readable) = self.build_settings.build.in_sandbox();
         let mut settings = self.build_settings.sandbox.clone();
         settings.readable.extend(readable);
@@ -101,11 +162,8 @@ impl Pipeline<'_> {
         };
         let mut command: Vec<OsString> = [Sandbox::PROGRAM, "git", "build"].map(Into::into).into();
         command.extend(build.arguments());
-        let packages = open_packages(&self.session.packages())?;
         let input = serde_json::to_vec(job).map_err(io::Error::other)?;
-        match sandbox
-            .run(&command, &input, self.notify, |output| receive(output, &packages, job.policy.build_disk.get()))?
-        {
+        match sandbox.run(&command, &input, self.notify, read)? {
             (Ok(response), true) => Ok(response),
             // The worker also exits with an error if its response is not fully read.
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {

@@ -1,7 +1,9 @@
 //! Turns pushed branches into deployments.
 
+use std::collections::BTreeMap;
+
 use icefield_api::operations::GetReleases;
-use icefield_api::{ApplyRequest, Stack};
+use icefield_api::{ApplyRequest, CommitId, Stack};
 use icefield_build::packages::send_from;
 use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
@@ -12,7 +14,10 @@ use icefield_spec::{Bytes, Spec, StackName, StorePath};
 use super::build::Commit;
 use super::rollout::{WaitOptions, rollback_request};
 use super::{Pipeline, open_packages};
-use crate::{BuildSettings, Deploy, Deployer, GitRequest, LockedRepository, PushError, Session, serve_git};
+use crate::checkout::Checkout;
+use crate::fetcher::Fetcher;
+use crate::receive::DIRECTORY_VARIABLE;
+use crate::{BuildSettings, Deploy, Deployer, Git, GitRequest, LockedRepository, PushError, Session, serve_git};
 
 /// Serves a git request, deploying the branches that it pushes. Returns the exit code.
 pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 {
@@ -84,14 +89,52 @@ fn without_hints(error: &CommandError) -> PushError {
 }
 
 impl Pipeline<'_> {
-    fn deploy(&self, Deploy { branch, stack: name, source, options, .. }: &Deploy<'_>) -> Result<(), CommandError> {
+    /// Returns the variables that a new branch starts with: only the directory of production.
+    fn inherited_variables(&self, name: &StackName) -> Result<BTreeMap<String, String>, CommandError> {
+        let production = StackName { repository: name.repository.clone(), branch: None };
+        let releases = self.session.wait(self.client.call(GetReleases, [&production], &()))?.releases;
+        let mut variables = releases.first().map(|release| release.variables.clone()).unwrap_or_default();
+        variables.retain(|name, _| name == DIRECTORY_VARIABLE);
+        Ok(variables)
+    }
+
+    /// Checks out a pushed commit, and builds its spec.
+    fn build_pushed(
+        &self,
+        deploy: &Deploy<'_>,
+        (commit, git): (&CommitId, &Git),
+        mut variables: BTreeMap<String, String>,
+    ) -> Result<Spec, CommandError> {
+        let session = self.session;
+        let directory = variables.remove(DIRECTORY_VARIABLE).unwrap_or_default();
+        let policy = session.wait(applied_spec(self.client))?.push_policy();
+        let fetcher = Fetcher {
+            session,
+            settings: &self.build_settings.sandbox,
+            policy: &policy,
+            origin: None,
+            credentials: None,
+            // All branches of the push share it, and so its disk limit.
+            cache: session.downloads(),
+        };
+        let mut checkout = Checkout::new(git, commit, &fetcher, self.notify)?;
+        let commit =
+            Commit { stack: Some(&deploy.stack), branch: deploy.branch, directory: &directory, variables: &variables };
+        self.build(&commit, &mut checkout, deploy.options.dry_run)
+    }
+
+    fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), CommandError> {
+        let Deploy { branch, stack: name, source, options, .. } = deploy;
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
         if branch.as_str() == "master" && releases.is_empty() {
             (self.notify)(
                 "! this creates a separate environment; production is the branch main: `git push REMOTE master:main`",
             );
         }
-        let mut variables = releases.first().map(|release| release.variables.clone()).unwrap_or_default();
+        let mut variables = match releases.first() {
+            Some(release) => release.variables.clone(),
+            None => self.inherited_variables(name)?,
+        };
         for (name, value) in &options.variables {
             match value {
                 Some(value) => variables.insert(name.clone(), value.clone()),
@@ -99,10 +142,7 @@ impl Pipeline<'_> {
             };
         }
         let spec = match source {
-            Some((_, directory)) => self.build(
-                &Commit { stack: Some(name), branch, source: (directory, ""), variables: &variables },
-                options.dry_run,
-            )?,
+            Some(source) => self.build_pushed(deploy, *source, variables.clone())?,
             None => Spec::empty(self.session.wait(applied_spec(self.client))?.cluster),
         };
         let commit = source.map(|(commit, _)| commit.clone());

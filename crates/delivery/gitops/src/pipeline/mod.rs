@@ -5,6 +5,7 @@ mod deploy;
 mod recommended;
 mod rollout;
 mod sync;
+mod urls;
 mod worker;
 
 use std::path::Path;
@@ -20,6 +21,7 @@ use icefield_spec::{Spec, StackName};
 pub use self::deploy::{push, rollback};
 pub use self::rollout::addresses;
 pub use self::sync::sync;
+pub use self::urls::{describe_route, routes_of};
 pub use self::worker::{BuildJob, Evaluator, run_build};
 use crate::{Lease, SandboxSettings, Session};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use icefield_api::{
-    ApplyRequest, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, Stack, StateVersion,
-    Status,
+    ApplyRequest, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, RouteStatus, Stack,
+    StateVersion, Status,
 };
 use icefield_client::LogRequest;
 use icefield_cluster::state::packages_of;
@@ -20,6 +20,8 @@ use super::Pipeline;
 
 /// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The interval of progress lines. A replica passes through most of its states too quickly for them to be of interest.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of trailing log lines shown for a failed replica.
 const LOG_LINES: u32 = 15;
 /// The maximum number of services and jobs whose logs are shown.
@@ -113,18 +115,18 @@ impl Pipeline<'_> {
         let scope = RolloutScope { part: request.stack_name(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
         let mut statuses = StatusFollower::new(self.client);
+        let mut last_progress = start;
         let mut told = BTreeSet::new();
         let mut shown = BTreeSet::new();
         while !changed.is_empty() {
             let Some(mut status) = statuses.next(Duration::from_secs(1)).await? else { continue };
             let progress = scope.progress(self.client, &mut status, &mut revision).await;
             let mut news = replica_lines(&status);
-            match &progress {
-                // These lines would only repeat what a quick rollout shows anyway.
-                Progress::Waiting(lines) if start.elapsed().as_secs() >= 3 => {
-                    news.extend(lines.iter().map(|line| format!("… {line}")))
-                }
-                _ => {}
+            if let Progress::Waiting(lines) = &progress
+                && last_progress.elapsed() >= PROGRESS_INTERVAL
+            {
+                news.extend(lines.iter().map(|line| format!("… {line}")));
+                last_progress = Instant::now();
             }
             news.into_iter().filter(|line| told.insert(line.clone())).for_each(|line| (self.notify)(&line));
             self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
@@ -163,7 +165,14 @@ impl Pipeline<'_> {
             _ => "is deployed",
         };
         (self.notify)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
-        addresses(&request.spec, &status).iter().for_each(|address| (self.notify)(&format!("  {address}")));
+        let mut routes = Vec::new();
+        if let Some(stack) = request.stack_name() {
+            match self.report_urls(stack, &status.nodes).await {
+                Ok(reported) => routes = reported,
+                Err(error) => (self.notify)(&format!("! cannot check the URLs: {error}")),
+            }
+        }
+        addresses(&request.spec, &status, &routes).iter().for_each(|address| (self.notify)(&format!("  {address}")));
         Ok(None)
     }
 
@@ -238,9 +247,13 @@ fn replica_lines(status: &Status) -> Vec<String> {
 }
 
 /// Returns the addresses at which the services in `status` are reached: websites as URLs, and the other ports of those that no
-/// other service uses.
-pub fn addresses(spec: &Spec, status: &Status) -> Vec<String> {
-    let mut lines = websites(spec, status);
+/// other service uses. It omits the websites that have a URL in `routes`.
+pub fn addresses(spec: &Spec, status: &Status, routes: &[RouteStatus]) -> Vec<String> {
+    let mut unrouted = status.clone();
+    unrouted
+        .services
+        .retain(|service| !routes.iter().any(|route| route.service == service.name && route.url.is_some()));
+    let mut lines = websites(spec, &unrouted);
     let units = || spec.services.values().map(|service| &service.unit);
     for service in &status.services {
         let is_used = units().flat_map(Unit::peers).any(|used| used.literal().name() == service.name.name());

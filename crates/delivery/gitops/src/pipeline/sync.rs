@@ -21,6 +21,7 @@ use super::build::Commit;
 use super::recommended::recommended;
 use super::rollout::WaitOptions;
 use super::worker::units;
+use crate::checkout::Checkout;
 use crate::{BuildSettings, Remote, Session};
 
 /// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
@@ -141,12 +142,10 @@ impl SyncRun<'_> {
     ) -> Result<(), CommandError> {
         let pipeline = self.pipeline;
         let config = self.source;
-        let directory = pipeline.session.new_path("source");
-        remote.git.check_out(&commit, &directory)?;
-        let source = (directory.as_path(), config.directory.as_str());
+        let mut checkout = Checkout::new(&remote.git, &commit, &remote.fetcher, pipeline.notify)?;
         let variables = &config.variables;
-        let mut spec =
-            pipeline.build(&Commit { stack: self.stack, branch: &config.branch, source, variables }, false)?;
+        let source = Commit { stack: self.stack, branch: &config.branch, directory: &config.directory, variables };
+        let mut spec = pipeline.build(&source, &mut checkout, false)?;
         let stack = self.stack.cloned().map(Stack::new);
         let stack = stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
         let mut edits = pinned_digests(&mut spec);
@@ -188,7 +187,7 @@ impl SyncRun<'_> {
             self.report.compared = self.report.compared.max(Some(version));
         }
         details.extend(
-            self.propose(remote, &commit, &directory, &edits)
+            self.propose(remote, &commit, &checkout, &edits)
                 .unwrap_or_else(|error| Some(error.lines().collect::<Vec<_>>().join(": "))),
         );
         self.report.details = details.into_iter().map(Into::into).collect();
@@ -203,14 +202,15 @@ impl SyncRun<'_> {
         &self,
         remote: &Remote<'_>,
         parent: &CommitId,
-        source: &Path,
+        checkout: &Checkout<'_>,
         edits: &[Edit],
     ) -> Result<Option<String>, CommandError> {
         let Some(branch) = self.source.review.as_ref() else { return Ok(None) };
         if edits.is_empty() {
             return Ok(None);
         }
-        let files = config_files(source, Path::new(&self.source.directory));
+        let mut files = config_files(checkout.root(), Path::new(&self.source.directory));
+        files.retain(|path, _| !checkout.is_in_submodule(path));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {
             let edited = files

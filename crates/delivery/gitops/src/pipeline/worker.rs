@@ -1,23 +1,25 @@
 //! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed by the
 //! packages that it lists. Human-readable output goes to stderr.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::io::Write;
 use std::path::Path;
+use std::process::Command;
 
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
 use icefield_build::{BuildListener, BuildOptions, Scope, packages};
 use icefield_cluster::state::packages_of;
+use icefield_command::environment::{own_binary, path_in_repository};
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::ProjectFiles;
-use icefield_lang::TeamContext;
+use icefield_lang::{Limits, Request, TeamContext, evaluate_isolated};
 use icefield_nix::{Nix, is_needed};
 use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, ServiceName, Spec, StorePath, Unit, Vmm};
 use serde::{Deserialize, Serialize};
 
 use crate::flake_machine::FlakeMachine;
-use crate::{Proposal, propose};
+use crate::{Exposure, Proposal, propose};
 
 /// The binary cache directory under `/tmp` that closures are exported to.
 pub(super) const CLOSURES_DIR: &str = "closures";
@@ -31,20 +33,31 @@ pub struct BuildJob {
     pub(super) step: BuildStep,
 }
 
-/// The two steps of a build. Most pushes need only the first one, in which no program of the repository runs.
+/// The steps of a build. Most pushes need only the evaluation, in which no program of the repository runs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum BuildStep {
+    /// Responds with a JSON list of the paths outside its directory that the config file names. It has no network.
+    ListSharedPaths { team: Option<Box<TeamContext>>, variables: BTreeMap<String, String> },
     /// Evaluates the config file, and packs its files if that is all it needs. It has no network.
-    Evaluate { team: Option<Box<TeamContext>>, branch: BranchName, variables: BTreeMap<String, String> },
+    Evaluate(EvaluationInput),
     /// Downloads and builds what an evaluated spec needs.
     Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
+}
+
+/// The arguments of [`BuildStep::Evaluate`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct EvaluationInput {
+    pub(super) team: Option<Box<TeamContext>>,
+    pub(super) branch: BranchName,
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) exposure: Exposure,
 }
 
 /// The result of a sandboxed build step, which the git endpoint treats as untrusted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct BuildResponse {
     pub(super) spec: Spec,
-    /// The packages that follow, each with its size in bytes; `None` if the spec needs the second step.
+    /// The packages that follow, each with its size in bytes; `None` if the spec needs [`BuildStep::Build`].
     pub(super) packages: Option<Vec<(StorePath, u64)>>,
 }
 
@@ -79,10 +92,12 @@ pub fn run_build(
 ) -> Result<(), CommandError> {
     let directory = packages::within(Path::new("/source"), &directory)?;
     let mut spec = match step {
-        BuildStep::Evaluate { team, branch, variables } => {
-            let is_team = team.is_some();
-            let mut spec =
-                evaluate(&directory, team.map(|team| *team), &branch, variables, &policy, evaluator, listener)?;
+        BuildStep::ListSharedPaths { team, variables } => {
+            return write(output, &shared_paths(&directory, team.map(|team| *team), variables));
+        }
+        BuildStep::Evaluate(input) => {
+            let is_team = input.team.is_some();
+            let mut spec = evaluate(&directory, input, &policy, evaluator, listener)?;
             customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
             if is_team {
                 // The fleet's bases are present only to validate the team's file.
@@ -119,26 +134,41 @@ pub fn run_build(
     Ok(output.flush()?)
 }
 
-fn write(output: &mut dyn Write, respond: &BuildResponse) -> Result<(), CommandError> {
+/// Evaluates the config file only for the paths that it names. Errors are expected while some of them are not checked out.
+fn shared_paths(directory: &Path, team: Option<TeamContext>, vars: BTreeMap<String, String>) -> BTreeSet<String> {
+    let request = Request {
+        directory: directory.to_owned(),
+        subdirectory: path_in_repository(directory),
+        root: ROOT_FILE.to_owned(),
+        overlay: BTreeMap::new(),
+        vars,
+        limits: Limits::default(),
+        team,
+    };
+    let mut worker = Command::new(own_binary());
+    worker.arg("eval-worker");
+    evaluate_isolated(worker, &request).shared_paths
+}
+
+fn write(output: &mut dyn Write, respond: &impl Serialize) -> Result<(), CommandError> {
     Ok(writeln!(output, "{}", serde_json::to_string(respond).map_err(io::Error::other)?)?)
 }
 
 /// Evaluates the commit's `icefield.star`, or a generated one, and reports which was used.
 fn evaluate(
     directory: &Path,
-    team: Option<TeamContext>,
-    branch: &BranchName,
-    mut variables: BTreeMap<String, String>,
+    EvaluationInput { team, branch, mut variables, exposure }: EvaluationInput,
     policy: &PushPolicy,
     evaluator: &impl Evaluator,
     listener: &dyn BuildListener,
 ) -> Result<Spec, CommandError> {
+    let team = team.map(|team| *team);
     if directory.join(ROOT_FILE).exists() {
         listener.note(&format!("found {ROOT_FILE}"));
         return evaluator.evaluate(directory, None, variables, team);
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.stack.repository, &evaluator.project(directory), &mut variables)? {
+    let text = match propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure)? {
         Proposal::Flake => {
             let name =
                 team.stack.branch.clone().map_or_else(|| Name::new(branch.as_str()), Ok).map_err(io::Error::other)?;
@@ -237,7 +267,8 @@ const STORAGE_SETTINGS: &str = "/tmp/storage.conf";
 const ENGINE_SETTINGS: &str = "/tmp/containers.conf";
 
 /// The environment of the worker.
-pub(super) const VARIABLES: [(&str, &str); 5] = [
+pub(super) const VARIABLES: [(&str, &str); 6] = [
+    ("ICEFIELD_REPOSITORY", "/source"),
     ("ICEFIELD_HOME", "/work/icefield"),
     ("XDG_RUNTIME_DIR", "/tmp"),
     ("CONTAINERS_STORAGE_CONF", STORAGE_SETTINGS),

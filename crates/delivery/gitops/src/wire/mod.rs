@@ -11,4 +11,4 @@ mod request;
 pub(crate) use self::pack::copy_pack;
 pub(crate) use self::packet::{FLUSH, packet};
 pub use self::progress::Progress;
-pub(crate) use self::request::{RefStatus, RefUpdate, UpdateRequest, advertisement};
+pub(crate) use self::request::{RefName, RefStatus, RefUpdate, UpdateRequest, advertisement};

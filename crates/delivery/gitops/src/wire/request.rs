@@ -3,23 +3,25 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use icefield_api::{BranchName, CommitId, Line, Repository};
+use icefield_api::{BranchName, CommitId, Line, Repository, TagName};
 
 use super::packet::{FLUSH, packet, read_line};
 use crate::PushError;
+use crate::git::ref_lines;
 
 /// The all-zero object ID, which means no commit.
 const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 /// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
 const CAPABILITIES: &str =
     "report-status report-status-v2 delete-refs side-band-64k quiet ofs-delta no-thin push-options object-format=sha1";
-/// The maximum number of branches, options and shallow commits of one push, each.
+/// The maximum number of branches and options of one push, each.
 const MAX_ITEMS: usize = 100;
+/// The maximum number of tags and shallow commits of one push, each.
+const MAX_HISTORY_ITEMS: usize = 1_000;
 
 /// Returns the ref advertisement for a push.
 pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
-    let mut lines: Vec<String> =
-        repository.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}")).collect();
+    let mut lines: Vec<String> = ref_lines(repository).collect();
     if lines.is_empty() {
         lines.push(format!("{ZERO_ID} capabilities^{{}}"));
     }
@@ -39,12 +41,26 @@ pub(crate) struct RefUpdate {
     pub(crate) to: Option<CommitId>,
 }
 
+/// A ref that can be pushed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RefName {
+    Branch(BranchName),
+    Tag(TagName),
+}
+
 impl RefUpdate {
-    /// Returns the branch, or rejects another kind of reference.
-    pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
-        let name =
-            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::rejected("only branches can be pushed"))?;
-        name.parse().map_err(|error| PushError::rejected(format!("{error}")))
+    /// Parses the ref's name, or rejects a ref that is neither a branch nor a tag.
+    pub(crate) fn parse_name(&self) -> Result<RefName, PushError> {
+        let parsed = match self.name.splitn(3, '/').collect::<Vec<_>>()[..] {
+            ["refs", "heads", name] => name.parse().map(RefName::Branch),
+            ["refs", "tags", name] => name.parse().map(RefName::Tag),
+            _ => return Err(PushError::rejected("only branches and tags can be pushed")),
+        };
+        parsed.map_err(|error| PushError::rejected(format!("{error}")))
+    }
+
+    pub(crate) fn is_tag(&self) -> bool {
+        self.name.starts_with("refs/tags/")
     }
 }
 
@@ -72,7 +88,7 @@ impl UpdateRequest {
     /// Reads a request. It has no updates if the client has nothing to push.
     pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
         let unreadable = || PushError::rejected("invalid push request; only SHA-1 repositories are supported");
-        let too_many = |what| PushError::rejected(format!("a push is limited to {MAX_ITEMS} {what}"));
+        let too_many = |limit, what| PushError::rejected(format!("a push is limited to {limit} {what}"));
         let commit = |id: &str| if id == ZERO_ID { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
         let mut request = Self::default();
         let mut shallow = 0;
@@ -91,8 +107,12 @@ impl UpdateRequest {
                 }
                 request.updates.push(RefUpdate { name: name.to_owned(), from: commit(from)?, to: commit(to)? });
             }
-            if request.updates.len().max(shallow) > MAX_ITEMS {
-                return Err(too_many("branches, and as many shallow commits"));
+            let tags = request.updates.iter().filter(|update| update.is_tag()).count();
+            if request.updates.len() - tags > MAX_ITEMS {
+                return Err(too_many(MAX_ITEMS, "branches"));
+            }
+            if tags.max(shallow) > MAX_HISTORY_ITEMS {
+                return Err(too_many(MAX_HISTORY_ITEMS, "tags, and as many shallow commits"));
             }
         }
         while request.has("push-options")
@@ -100,7 +120,7 @@ impl UpdateRequest {
         {
             request.options.push(option);
             if request.options.len() > MAX_ITEMS {
-                return Err(too_many("options"));
+                return Err(too_many(MAX_ITEMS, "options"));
             }
         }
         Ok(request)
@@ -124,7 +144,8 @@ impl UpdateRequest {
                 RefStatus::Moved => lines.push(format!("ok {name}")),
                 // Report a different ref name, so that git does not update its remote-tracking branch.
                 RefStatus::DryRun if self.has("report-status-v2") => {
-                    let tried = name.replacen("refs/heads/", "refs/dry-run/", 1);
+                    let tried =
+                        format!("refs/dry-run/{}", name.trim_start_matches("refs/").trim_start_matches("heads/"));
                     lines.extend([format!("ok {name}"), format!("option refname {tried}")]);
                 }
                 RefStatus::DryRun => lines.push(format!("ng {name} it was a dry run")),
@@ -166,7 +187,7 @@ mod tests {
     #[test]
     fn unbounded_request_is_rejected() {
         let one = "1".repeat(40);
-        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("limited to 100"));
+        assert!(read(&vec![format!("shallow {one}"); 1_001]).unwrap_err().to_string().contains("limited to 1000"));
         let branches: Vec<String> = (0..200).map(|number| format!("{ZERO_ID} {one} refs/heads/b{number}")).collect();
         assert!(read(&branches).unwrap_err().to_string().contains("limited to 100"));
         for junk in [&b"0001"[..], b"zzzz", b"ffff", b"0005x"] {

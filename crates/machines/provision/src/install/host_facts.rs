@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
@@ -96,6 +96,12 @@ pub struct HostFacts {
     pub node_bundle: Option<Bundle>,
     /// The Debian packages of the programs that the cluster network needs, and that the host lacks.
     pub missing_packages: Vec<String>,
+    /// The Debian packages that the host lacks to build, run and back up pushed applications.
+    pub missing_push_packages: Vec<String>,
+    /// True if the host installs packages with APT.
+    pub has_apt: bool,
+    /// The address in the unit of its server, if the host still has that address.
+    pub server_address: Option<IpAddr>,
     /// True if the host has restic, which backups need.
     pub has_restic: bool,
     /// The unit file hashes of running units whose binary has not been replaced since they started.
@@ -139,6 +145,17 @@ impl HostFacts {
             need nft nftables; need wg wireguard-tools; need conntrack conntrack
             [ -d /sys/module/wireguard ] || modprobe -qn wireguard 2>/dev/null || need wireguard-go wireguard-go
             echo "missing=$missing"
+            missing=
+            need git git; need bwrap bubblewrap; need slirp4netns slirp4netns; need ip iproute2; need restic restic
+            need podman podman; need newuidmap uidmap; need git-lfs git-lfs; need ssh openssh-client
+            [ -e /usr/libexec/podman/catatonit ] || need catatonit catatonit
+            if command -v apt-get >/dev/null; then
+              echo apt=
+              need update-ca-certificates ca-certificates
+              python3 -I -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
+            fi
+            echo "missing-for-push=$missing"
+            echo "listen=$(command_of {server} | sed -n 's/.* --listen \([^ ]*\) .*/\1/p')"
             command -v restic >/dev/null && echo restic=
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
@@ -153,9 +170,13 @@ impl HostFacts {
         let pem = |key: &str| facts.get(key).map(|lines| lines.replace('|', "\n"));
         let bundle = |key: &str| Bundle::from_pem(&pem(key)?).ok();
         let addresses = facts.get("addresses").into_iter().flat_map(|line| line.split(' '));
+        let addresses: Vec<IpAddr> = addresses.filter_map(|address| address.parse().ok()).collect();
+        let listen = facts.get("listen").and_then(|listen| listen.parse::<SocketAddr>().ok());
+        let words = |key: &str| text(key).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         Ok(Self {
             host_name: text("host").unwrap_or_default().split('.').next().unwrap_or_default().to_lowercase(),
-            addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
+            server_address: listen.map(|listen| listen.ip()).filter(|address| addresses.contains(address)),
+            addresses,
             has_systemd: facts.contains_key("systemd"),
             is_nixos: facts.contains_key("nixos"),
             installed: text("installed"),
@@ -170,7 +191,9 @@ impl HostFacts {
             node_expiry: pem("certificate").and_then(|pem| Some(Chain::from_pem(&pem).ok()?.expires())),
             node_bundle: bundle("node-bundle"),
             server_bundle: bundle("server-bundle"),
-            missing_packages: text("missing").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
+            missing_packages: words("missing"),
+            missing_push_packages: words("missing-for-push"),
+            has_apt: facts.contains_key("apt"),
             running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
             has_restic: facts.contains_key("restic"),
             is_upgrading: facts.contains_key("upgrading"),

@@ -31,6 +31,8 @@ pub struct Installation {
     pub retires_server: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
     pub servers: Vec<String>,
+    /// The packages to install with APT.
+    pub packages: Vec<String>,
     /// The binary to install.
     pub program: Program,
     /// The backup from which its server gets its state.
@@ -40,6 +42,8 @@ pub struct Installation {
 /// One idempotent installation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
+    /// Installs packages with APT.
+    InstallPackages(Vec<String>),
     /// Stops and disables the server and its git endpoint, and renames the server's data directory.
     RetireServer,
     /// Copies the binary.
@@ -79,6 +83,10 @@ impl Installation {
         if path == PROGRAM && !is_same(&facts.installed) {
             steps.push(Step::CopyBinary);
         }
+        if !self.packages.is_empty() {
+            // This restarts the units, too: an agent looks for its tools when it starts.
+            steps.insert(0, Step::InstallPackages(self.packages.clone()));
+        }
         let keeps_program = steps.is_empty();
         if self.retires_server {
             steps.insert(0, Step::RetireServer);
@@ -111,6 +119,13 @@ impl Installation {
             nixos::copy_closure(&self.program, shell)?;
         }
         match step {
+            // A new machine often runs its first upgrade just now. Only `install` can wait for the lock.
+            Step::InstallPackages(packages) => shell.run(&format!(
+                "export DEBIAN_FRONTEND=noninteractive
+                for _ in 1 2 3 4 5 6; do apt-get -qq update && break; sleep 5; done
+                apt-get -qq -o DPkg::Lock::Timeout=300 install --no-install-recommends --no-remove {} >/dev/null",
+                packages.join(" ")
+            )),
             Step::RetireServer => shell.run(&format!(
                 "{} 2>/dev/null || true
                 {}
@@ -188,6 +203,7 @@ fn variable(token: &JoinToken) -> String {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::InstallPackages(packages) => write!(f, "install the packages {}", packages.join(", ")),
             Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
             Self::CopyBinary => write!(f, "copy the binary to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),

@@ -10,6 +10,7 @@ pub(crate) mod mesh;
 pub(crate) mod registry_login;
 pub(crate) mod role;
 pub(crate) mod secret;
+pub(crate) mod site_certificate;
 pub(crate) mod sso;
 pub(crate) mod trust;
 pub(crate) mod user_token;

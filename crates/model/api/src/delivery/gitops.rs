@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Name, Revision, StackName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, GitLease, GitUrl, Line, SecretValue, StateVersion};
+use crate::{BranchName, CommitId, GitLease, GitUrl, Line, SecretValue, StateVersion, TagPattern};
 
 /// A branch of an external git repository that the cluster keeps a stack in sync with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -14,6 +14,9 @@ pub struct GitopsSource {
     pub url: GitUrl,
     /// The git branch to sync from.
     pub branch: BranchName,
+    /// The tags to sync from instead of the branch. The one with the highest version is applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<TagPattern>,
     /// The stack's directory within the repository; empty for the root.
     #[serde(default)]
     pub directory: String,
@@ -40,6 +43,14 @@ pub struct GitopsSource {
 impl GitopsSource {
     /// The minimum time between two fetches.
     pub const MIN_INTERVAL: Millis = Millis::new(5_000);
+
+    /// Describes the followed ref for messages: `branch main` or `tag v1.*`.
+    pub fn describe_ref(&self) -> String {
+        match &self.tag {
+            Some(pattern) => format!("tag {pattern}"),
+            None => format!("branch {}", self.branch),
+        }
+    }
 }
 
 /// Creates, updates or removes the GitOps source of a stack.

@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Name, RepositoryName, StorePath, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, Role, SecretValue, SshKey, StateVersion};
+use crate::{BranchName, CommitId, Role, SecretValue, SshKey, StateVersion, TagName};
 
 /// A git repository hosted by the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +13,9 @@ pub struct Repository {
     pub creator: String,
     /// The commit of each branch.
     pub branches: BTreeMap<BranchName, CommitId>,
+    /// The object of each tag: a commit, or the annotated tag of one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<TagName, CommitId>,
     /// The packs with its objects, oldest first.
     pub packs: Vec<StoredPack>,
     /// The commits whose parents are missing, because they were pushed from shallow clones.
@@ -108,6 +111,13 @@ pub enum RepositoryStep {
     },
     /// Resolves the pending update of a push that lost its lease. If its commit is applied, the branch moves there.
     Settle,
+    /// Creates, moves or deletes a tag.
+    Tag {
+        /// The tag being updated.
+        tag: TagName,
+        /// The tag's new object; none to delete the tag.
+        to: Option<CommitId>,
+    },
     /// Creates, moves or deletes a branch.
     Move {
         /// The branch being updated.

@@ -36,6 +36,13 @@ pub struct Heartbeat {
     /// The reason why the cluster network does not work on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_error: Option<Line>,
+    /// The floating IPs of the node's gateways.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_FLOATING_IPS }>"
+    )]
+    pub floating_ips: Vec<crate::FloatingIpReport>,
     /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
     pub capacity: Capacity,
     /// The workload drivers that the agent supports, and the users that workloads may run as.
@@ -87,6 +94,13 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_ARCHIVED_LOGS }>"
     )]
     pub archived_logs: Vec<ReplicaId>,
+    /// The services that scale to zero, and for which the node's gateways have recently had requests.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DEMAND }>"
+    )]
+    pub demand: Vec<ServiceName>,
     /// The kernel's boot ID. It shows whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
@@ -132,6 +146,8 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    /// The maximum number of services in [`Self::demand`].
+    pub const MAX_DEMAND: usize = 10_000;
     /// The maximum number of drivers that a node may report.
     pub const MAX_DRIVERS: usize = 256;
     /// The maximum number of replicas that a node may report, and the maximum number of services whose endpoints they use.
@@ -150,6 +166,8 @@ impl Heartbeat {
     pub const MAX_BACKUP_TASKS: usize = 52;
     /// The maximum number of failing log sinks that are kept.
     pub const MAX_LOG_SINKS: usize = 64;
+    /// The maximum number of reports of floating IPs that are kept.
+    pub const MAX_FLOATING_IPS: usize = 64;
 
     /// Creates the first report of an agent that was `started` at this time and runs nothing.
     pub fn new(started: Timestamp, address: Host, capacity: Capacity) -> Self {
@@ -161,6 +179,7 @@ impl Heartbeat {
             cache: None,
             link: NodeLink::default(),
             network_error: None,
+            floating_ips: Vec::new(),
             capacity,
             drivers: Vec::new(),
             generation: GenerationNumber::NONE,
@@ -173,6 +192,7 @@ impl Heartbeat {
             foreign_ports: Vec::new(),
             killed: Vec::new(),
             archived_logs: Vec::new(),
+            demand: Vec::new(),
             boot: None,
             directory: None,
             inventory: None,

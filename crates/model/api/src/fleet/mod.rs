@@ -5,6 +5,7 @@ pub(crate) mod base;
 pub(crate) mod clock;
 pub(crate) mod drain;
 pub(crate) mod driver;
+pub(crate) mod floating_ip;
 pub(crate) mod heartbeat;
 pub(crate) mod heartbeat_lines;
 pub(crate) mod network;

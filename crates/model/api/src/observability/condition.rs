@@ -74,6 +74,8 @@ pub enum ConditionKind {
     RestoreFailed,
     /// A service or job names a service that another team has removed, or a port that it has changed.
     DanglingReference,
+    /// The shared gateway does not serve a route of a service.
+    RouteRejected,
     /// Replicas of a service keep crashing.
     CrashLoop,
     /// A service has no healthy replica.
@@ -94,6 +96,8 @@ pub enum ConditionKind {
     LogSinkFailing,
     /// A node cannot set up the cluster network, or cannot reach a peer through it.
     NetworkUnavailable,
+    /// A gateway's floating IP has no holder or several, its hook fails, or a node could not take it over.
+    FloatingIpFailing,
     /// A service uses another one that does not allow its calls.
     CallDenied,
 }

@@ -56,6 +56,9 @@ pub struct LiveService {
     pub healthy: u32,
     /// The number of healthy replicas of that revision.
     pub updated: u32,
+    /// True if it is scaled to zero until the next request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub asleep: bool,
     /// The restarts of its replicas.
     pub restarts: u32,
     /// The last rollout, unless it is done.

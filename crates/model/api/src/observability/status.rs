@@ -119,6 +119,9 @@ pub struct ServiceStatus {
     /// The requested and used resources of its replicas, if the cluster sizes them or has a recommendation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<crate::Sizing>,
+    /// The floating IP of a gateway; absent while its holder is unknown, as after a leader election.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating_ip: Option<crate::FloatingIpStatus>,
     /// The override of the number of replicas, if it is not the file's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<Scale>,
@@ -137,6 +140,13 @@ pub struct ServiceStatus {
     pub rollout: Option<RolloutStatus>,
     /// The replicas, by index: the declared ones, and others that still have to stop.
     pub replicas: Vec<ReplicaStatus>,
+}
+
+impl ServiceStatus {
+    /// True if the service has scaled to zero, and wakes on demand.
+    pub const fn is_asleep(&self) -> bool {
+        matches!(self.auto, Some([0, _])) && self.desired == 0 && self.scale.is_none()
+    }
 }
 
 /// The status of a rollout.

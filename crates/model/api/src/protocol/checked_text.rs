@@ -67,7 +67,18 @@ checked_text! {
 checked_text! {
     /// The name of a branch, without `refs/heads/`.
     BranchName, is_branch,
-    "a branch name must have at most 100 letters, digits, '.', '_', '-' and '/', and each component must begin with a letter or digit"
+    "a branch name must be valid in git and have at most 255 bytes, and no component may begin with '-'"
+}
+
+checked_text! {
+    /// The name of a tag, without `refs/tags/`.
+    TagName, is_branch,
+    "a tag name must be valid in git and have at most 255 bytes, and no component may begin with '-'"
+}
+
+checked_text! {
+    /// The name of a tag, in which `*` matches any text: `v1.*`.
+    TagPattern, is_tag_pattern, "a tag pattern must be a tag name with '*' as a wildcard, like v1.*"
 }
 
 checked_text! {
@@ -93,15 +104,20 @@ fn is_commit(text: &str) -> bool {
     text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Accepts fewer names than `git check-ref-format` does.
+/// Applies the rules of `git check-ref-format`, and also rejects what looks like an option or was not UTF-8.
 fn is_branch(text: &str) -> bool {
-    let is_part = |part: &str| {
-        part.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-            && !part.ends_with('.')
-            && !part.ends_with(".lock")
-    };
-    text.len() <= 100 && text != "HEAD" && !text.contains("..") && text.split('/').all(is_part)
+    let is_part = |part: &str| !part.is_empty() && !part.starts_with(['.', '-']) && !part.ends_with(".lock");
+    text.len() <= 255
+        && !matches!(text, "HEAD" | "@")
+        && !text.contains(|character: char| character.is_control() || " ~^:?*[\\\u{fffd}".contains(character))
+        && !text.contains("..")
+        && !text.contains("@{")
+        && !text.ends_with('.')
+        && text.split('/').all(is_part)
+}
+
+fn is_tag_pattern(text: &str) -> bool {
+    is_branch(&text.replace('*', "x"))
 }
 
 fn is_key(text: &str) -> bool {
@@ -142,7 +158,9 @@ mod tests {
 
     #[test]
     fn no_branch_looks_like_an_option_or_leads_elsewhere() {
-        assert!(["main", "feature/JIRA-12_x", "v1.2"].into_iter().all(is_branch));
+        assert!(
+            ["main", "feature/JIRA-12_x", "v1.2", "fix/#12", "renovate/@types+node", "修正"].into_iter().all(is_branch)
+        );
         for bad in ["", "-x", "--upload-pack=x", "a/-b", "a..b", "../a", "a/", "a b", "a.lock", "HEAD", "a@{1}", "a\n"]
         {
             assert!(!is_branch(bad), "{bad}");

@@ -29,6 +29,13 @@ pub enum ScaleReason {
     },
     /// Replicas that were added fit on no node, or exceed a quota.
     NoCapacity,
+    /// The service has had no requests, and scales to zero.
+    Idle {
+        /// Its idle timeout.
+        idle: Millis,
+    },
+    /// A request, a rollout or a caller needs a service that was scaled to zero.
+    Demand,
 }
 
 impl fmt::Display for ScaleReason {
@@ -38,6 +45,8 @@ impl fmt::Display for ScaleReason {
             Self::Rising { lead } => write!(f, "the load is rising, and will need the extra replicas within {lead}"),
             Self::Expected { lead } => write!(f, "the load is forecast to need the extra replicas within {lead}"),
             Self::NoCapacity => f.write_str("not enough node capacity or quota for more"),
+            Self::Idle { idle } => write!(f, "idle for {idle}"),
+            Self::Demand => f.write_str("woken on demand"),
         }
     }
 }

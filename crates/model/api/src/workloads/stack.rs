@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_spec::{Spec, StackName};
+use icefield_spec::{ServiceName, Spec, StackName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{CommitId, HistoryEntry};
+use crate::{BranchName, CommitId, HistoryEntry, StateVersion};
 
 /// The stack that an apply replaces, if that is not the fleet's. A spec without services, jobs and log sinks removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -42,6 +42,9 @@ pub struct Release {
     /// The git commit that the release was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitId>,
+    /// The branch of the cluster's repository that the commit was pushed to; absent if the release came another way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub branch: Option<BranchName>,
     /// The values that `var()` had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
@@ -50,6 +53,14 @@ pub struct Release {
     pub withdrawn: bool,
     /// The release's services, jobs and log sinks.
     pub spec: Arc<Spec>,
+}
+
+impl Release {
+    /// Returns the rollback target: the newest good release whose spec differs from the current one, which is the first of `releases`.
+    pub fn previous(releases: &[Self]) -> Option<&Self> {
+        let (current, earlier) = releases.split_first()?;
+        earlier.iter().find(|release| !release.withdrawn && release.spec != current.spec)
+    }
 }
 
 /// The releases of a stack.
@@ -62,9 +73,44 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// Returns the rollback target: the newest good release whose spec differs from the current one.
+    /// Returns the rollback target; see [`Release::previous`].
     pub fn previous(&self) -> Option<&Release> {
-        let (current, earlier) = self.releases.split_first()?;
-        earlier.iter().find(|release| !release.withdrawn && release.spec != current.spec)
+        Release::previous(&self.releases)
     }
+}
+
+/// The stacks that a user may read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Stacks {
+    /// The schema version of the response.
+    pub schema: u32,
+    /// The stacks by repository, each repository's production first.
+    pub stacks: Vec<StackStatus>,
+}
+
+/// A stack with its current release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StackStatus {
+    /// The stack's name.
+    pub name: StackName,
+    /// The version, time and author of the release.
+    pub entry: HistoryEntry,
+    /// The commit that the release was built from.
+    pub commit: Option<CommitId>,
+    /// The branch of the cluster's repository that the commit was pushed to.
+    pub branch: Option<BranchName>,
+    /// The version of the release that a rollback would apply.
+    pub previous: Option<StateVersion>,
+    /// The release's services.
+    pub services: Vec<ServiceName>,
+    /// The release's jobs.
+    pub jobs: Vec<ServiceName>,
+}
+
+/// Applies the previous release of a stack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StackRollback {
+    /// The version of the release to withdraw. The request is rejected if another release is current.
+    pub from: StateVersion,
 }

@@ -20,6 +20,7 @@ pub(crate) struct Auto {
     min: Option<String>,
     max: Option<String>,
     start: Option<String>,
+    idle: Option<Millis>,
     target: Option<LoadTarget>,
     scale_down_delay: Option<Millis>,
     learn: Option<bool>,
@@ -33,12 +34,18 @@ pub(crate) static AUTO: Function = Function {
         summary: "Autoscaling: horizontal when used for replicas, vertical when used for cpu or memory. `icefield service forecast` and \
                   `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
-            optional("min", "2", "None", "The minimum. Defaults to 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
+            optional(
+                "min",
+                "2",
+                "None",
+                "The minimum. Defaults to 1 replica, \"10m\" of cpu, or \"64MiB\" of memory. With 0 replicas, an idle service \
+                 stops, and a request through a gateway starts it.",
+            ),
             optional(
                 "max",
                 "40",
                 "None",
-                "The maximum. Defaults to 4 cores or \"8GiB\" of memory. Required for replicas.",
+                "The maximum. Defaults to 4 cores or \"8GiB\" of memory. Required for replicas, unless min is 0: then it defaults to 1.",
             ),
             optional(
                 "start",
@@ -69,6 +76,12 @@ pub(crate) static AUTO: Function = Function {
                 "False to scale replicas reactively only, without forecasts or switching to a better-performing policy.",
             ),
             optional("mode", "\"recommend\"", "\"act\"", "\"act\" makes changes; \"recommend\" only proposes them."),
+            optional(
+                "idle",
+                "\"1h\"",
+                "\"15m\"",
+                "The time without requests after which a service with min = 0 stops.",
+            ),
         ],
         example: "service(\"api\", run = exec([\"./api\"]), memory = auto(), replicas = auto(min = 2, max = 40, target = {\"cpu\": 0.7}))",
     },
@@ -77,6 +90,7 @@ pub(crate) static AUTO: Function = Function {
             min: call.field("min", written),
             max: call.field("max", written),
             start: call.field("start", written),
+            idle: call.field("idle", |arg| arg.millis()),
             target: call.field("target", target),
             scale_down_delay: call.field("scale_down_delay", |arg| arg.millis()),
             learn: call.field("learn", |arg| arg.flag()),
@@ -104,19 +118,25 @@ fn auto(arg: &Arg<'_, '_>, expected: &str) -> Option<Auto> {
 /// Reads `auto()` as a number of replicas.
 pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
     let auto = auto(arg, "an integer")?;
-    let number = |name: &str, text: &str| {
-        let number = text.parse().ok().filter(|number| (1..=Service::MAX_REPLICAS).contains(number));
-        let refusal = format!("{name} of auto() must be a number of replicas from 1 to {}", Service::MAX_REPLICAS);
+    let number = |name: &str, text: &str, least: u32| {
+        let number = text.parse().ok().filter(|number| (least..=Service::MAX_REPLICAS).contains(number));
+        let refusal =
+            format!("{name} of auto() must be a number of replicas from {least} to {}", Service::MAX_REPLICAS);
         number.or_else(|| arg.reject(refusal, None))
     };
     if auto.start.is_some() {
         return arg.reject("start of auto() only applies to cpu and memory", "replicas begin at min".to_owned());
     }
-    let Some(max) = &auto.max else {
+    let min: u32 = number("min", auto.min.as_deref().unwrap_or("1"), 0)?;
+    if min > 0 && auto.idle.is_some() {
+        return arg.reject("idle of auto() only applies to services that scale to zero", "add min = 0".to_owned());
+    }
+    let Some(max) = auto.max.as_deref().or((min == 0).then_some("1")) else {
         return arg.reject("auto() requires max for replicas", "write auto(max = 10)".to_owned());
     };
-    let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
+    let usual = Autoscale::new(min.max(1), number("max", max, 1)?);
     Some(Autoscale {
+        idle: (min == 0).then_some(auto.idle.unwrap_or(Autoscale::IDLE)),
         target: auto.target.unwrap_or(usual.target),
         scale_down_delay: auto.scale_down_delay.unwrap_or(usual.scale_down_delay),
         learn: auto.learn.unwrap_or(usual.learn),
@@ -136,9 +156,9 @@ where
     T: FromStr<Err: Display> + Ord + Copy,
 {
     let auto = auto(arg, "an amount")?;
-    if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
+    if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() || auto.idle.is_some() {
         return arg.reject(
-            "target, scale_down_delay and learn of auto() only apply to replicas",
+            "target, scale_down_delay, learn and idle of auto() only apply to replicas",
             "remove these arguments from auto()".to_owned(),
         );
     }

@@ -129,7 +129,7 @@ pub(crate) static DOCKERFILE: Function = Function {
         let from = call.site.call.filename().to_owned();
         let context = call.field("context", |arg| {
             let path = arg.text()?;
-            resolve_directory(&from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
+            arg.session.locate(resolve_directory, &from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
         });
         let file = call.field("file", |arg| relative_file(arg, &from));
         let target = call.field("target", |arg| arg.text());
@@ -271,7 +271,7 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
 /// Reads the path of a file, which is relative to the file `from`. Returns it relative to the directory of the first file.
 pub(super) fn relative_file(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
     let path = arg.text()?;
-    resolve(from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
+    arg.session.locate(resolve, from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
 }
 
 pub(super) fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {

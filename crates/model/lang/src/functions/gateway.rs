@@ -2,18 +2,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use icefield_spec::{
-    Acme, AcmeChallenge, Bytes, Cpu, Gateway, GatewayTls, Health, Millis, Name, Port, Probe, Rules, Run, Service, Unit,
-    Update,
+    Acme, AcmeChallenge, Bytes, Cpu, DnsProvider, Gateway, GatewayTls, Health, Millis, Name, Port, Probe, Rules, Run,
+    Service, Unit, Update,
 };
 
-use super::log_sink::plain_command;
-use super::route::{AnyRoute, ranges};
+use super::route::{AnyRoute, any_route, host, ranges};
 use super::{Function, Outcome, rule, steering};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
 use crate::declarations::Declared;
-use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::docs::{FunctionDoc, optional, positional};
 
 pub(crate) static GATEWAY: Function = Function {
     doc: FunctionDoc {
@@ -22,10 +21,17 @@ pub(crate) static GATEWAY: Function = Function {
          service, with its own status and logs.",
         parameters: &[
             positional("name", "\"public\"", "The gateway name: a-z, 0-9 and '-'."),
-            required(
+            optional(
                 "routes",
                 "[route(\"shop.example.com\", to = \"front\")]",
-                "The routes. The most specific match wins.",
+                "[]",
+                "The gateway's own routes. The most specific match wins.",
+            ),
+            optional(
+                "domain",
+                "\"apps.example.com\"",
+                "None",
+                "Makes this the shared gateway, which serves the routes of services. Each application gets a host name below the domain.",
             ),
             optional("on", "{\"zone\": \"a\"}", "{}", "A node selector, like a service's require."),
             optional(
@@ -33,6 +39,12 @@ pub(crate) static GATEWAY: Function = Function {
                 "acme(\"ops@example.com\")",
                 "None",
                 "TLS certificates: acme(), \"self-signed\", or one or more secret() with a PEM chain and private key.",
+            ),
+            optional(
+                "floating_ip",
+                "\"203.0.113.10\"",
+                "None",
+                "An address that follows a healthy replica: an IP address or floating_ip().",
             ),
             optional("http", "8080", "80", "The port for HTTP: a number or dynamic()."),
             optional("https", "8443", "443", "The port for HTTPS, if there is tls."),
@@ -49,6 +61,13 @@ pub(crate) static GATEWAY: Function = Function {
                 "5000",
                 "The connection limit per node. A single client may use a quarter of it.",
             ),
+            optional(
+                "idle_timeout",
+                "\"16m\"",
+                "\"1m\"",
+                "The keep-alive timeout of client connections. Behind a CDN or load balancer, it must exceed theirs.",
+            ),
+            optional("send_timeout", "\"1h\"", "\"10m\"", "The time for which a client may stop reading a response."),
             optional("access_log", "False", "True", "True to write an access log, shown by `icefield logs`."),
             optional(
                 "proxy",
@@ -103,8 +122,7 @@ pub(crate) static ACME: Function = Function {
                 "challenge",
                 "\"tls-alpn\"",
                 "\"http\"",
-                "The challenge type: \"http\" (HTTP-01, port 80), \"tls-alpn\" (TLS-ALPN-01, port 443), or for DNS-01 a command() \
-                 in /etc/icefield/dns on the servers that sets the record.",
+                "The challenge type: \"http\" (HTTP-01, port 80), \"tls-alpn\" (TLS-ALPN-01, port 443), or dns() (DNS-01, for wildcards).",
             ),
             optional(
                 "directory",
@@ -120,17 +138,56 @@ pub(crate) static ACME: Function = Function {
         let challenge = call.field_or("challenge", AcmeChallenge::Http, challenge);
         let directory = call.field_or("directory", Acme::LETS_ENCRYPT.into(), |arg| arg.text());
         let acme = call.if_valid(email).map(|email| Acme { email, directory, challenge });
-        Outcome::component(acme.map(Component::Acme))
+        Outcome::component(acme.map(Box::new).map(Component::Acme))
+    },
+};
+
+pub(crate) static DNS: Function = Function {
+    doc: FunctionDoc {
+        name: "dns",
+        summary: "Solves the challenges of acme() with DNS records, so that one wildcard certificate covers a gateway's domain. The \
+         servers need the program lego.",
+        parameters: &[
+            positional("provider", "\"rfc2136\"", "The code of a DNS provider, as `lego dnshelp` lists it."),
+            optional(
+                "env",
+                "{\"RFC2136_TSIG_SECRET\": secret(\"tsig\")}",
+                "{}",
+                "The provider's environment variables: strings or secret(). Variables that name files are rejected.",
+            ),
+            optional(
+                "resolvers",
+                "[\"9.9.9.9\"]",
+                "[]",
+                "The DNS servers with which lego finds the zone and checks the record, instead of the system's.",
+            ),
+        ],
+        example: "tls = acme(\"ops@example.com\", challenge = dns(\"digitalocean\", env = {\"DO_AUTH_TOKEN\": secret(\"dns-token\")}))",
+    },
+    call: |call| {
+        let provider = call.field("provider", |arg| arg.text());
+        let (env, secret_env) = call.field_or("env", Default::default(), super::secret::secret_entries);
+        let resolvers = call.field_or("resolvers", Vec::new(), |arg| arg.items(|item| item.text()));
+        let dns = call.if_valid(provider).map(|provider| DnsProvider { provider, env, secret_env, resolvers });
+        Outcome::component(dns.map(Component::Dns))
     },
 };
 
 /// Reads the routes and certificates of a gateway, and the ports that they need.
 fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) {
     let mut gateway = Gateway {
+        domain: call.field("domain", host),
         tls: call.field("tls", tls),
+        floating_ip: call.field("floating_ip", super::floating_ip::floating_ip),
         allow_http: call.field_or("allow_http", false, |arg| arg.flag()),
         trusted_proxies: call.field_or("trusted_proxies", Vec::new(), ranges),
         connections: call.field_or("connections", Gateway::DEFAULT_MAX_CONNECTIONS, |arg| arg.integer(4, 1_000_000)),
+        idle_timeout: call
+            .field("idle_timeout", |arg| arg.millis())
+            .filter(|timeout| *timeout != Gateway::IDLE_TIMEOUT),
+        send_timeout: call
+            .field("send_timeout", |arg| arg.millis())
+            .filter(|timeout| *timeout != Gateway::SEND_TIMEOUT),
         access_log: call.field_or("access_log", true, |arg| arg.flag()),
         ..Gateway::default()
     };
@@ -144,7 +201,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
             }
         }
     }
-    let has_routes = !gateway.routes.is_empty();
+    let has_routes = gateway.serves_http();
     for (name, usual, is_used) in
         [(Gateway::HTTP, 80, has_routes), (Gateway::HTTPS, 443, has_routes && gateway.tls.is_some())]
     {
@@ -158,10 +215,11 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
 
 fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
     let routes = arg.items(|item| {
-        item.component("a call to route()", |component| match component {
-            Component::Route(route) => Some(route),
-            _ => None,
-        })
+        let route = any_route(item)?;
+        if route.lacks_upstream() {
+            return item.reject("a gateway's route needs an upstream", "add to = \"SERVICE\"".to_owned());
+        }
+        Some(route)
     })?;
     let mut ports = std::collections::BTreeSet::new();
     for route in &routes {
@@ -191,7 +249,7 @@ fn tls(arg: &Arg<'_, '_>) -> Option<GatewayTls> {
         return Some(GatewayTls::Secrets { secrets });
     }
     arg.component("a call to acme() or secret(), or \"self-signed\"", |component| match component {
-        Component::Acme(acme) => Some(GatewayTls::Acme(acme)),
+        Component::Acme(acme) => Some(GatewayTls::Acme(*acme)),
         Component::Secret(secret) => Some(GatewayTls::Secrets { secrets: vec![secret] }),
         _ => None,
     })
@@ -202,8 +260,8 @@ fn challenge(arg: &Arg<'_, '_>) -> Option<AcmeChallenge> {
         let is_http = arg.choice(&[("http", true), ("tls-alpn", false)])?;
         return Some(if is_http { AcmeChallenge::Http } else { AcmeChallenge::TlsAlpn });
     }
-    arg.component("\"http\", \"tls-alpn\" or command([\"program\"])", |component| match component {
-        Component::Health(health) => plain_command(health).map(AcmeChallenge::Dns),
+    arg.component("\"http\", \"tls-alpn\" or a call to dns()", |component| match component {
+        Component::Dns(provider) => Some(AcmeChallenge::Dns(provider)),
         _ => None,
     })
 }

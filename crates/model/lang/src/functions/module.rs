@@ -21,7 +21,9 @@ pub(crate) static NIX_FILE: Function = Function {
         let read = read_file(call);
         let attribute = call.field_or("attribute", String::new(), |arg| arg.text());
         let code = read.map(|FileText { path, name, text }| {
-            Component::Code(NixCode { module: NixModule { name, text, path: Some(path) }, attribute })
+            // Nix sees only the project directory, so a file from elsewhere in the repository is like inline code.
+            let path = if path.starts_with("../") { None } else { Some(path) };
+            Component::Code(NixCode { module: NixModule { name, text, path }, attribute })
         });
         Outcome::component(code)
     },
@@ -64,7 +66,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
     let from = call.site.call.filename().to_owned();
     call.field("path", |arg| {
         let path = arg.text()?;
-        let resolved = resolve(&from, &path);
+        let resolved = session.locate(resolve, &from, &path);
         let Ok(resolved) = resolved.map_err(|error| {
             let help = "use a file inside the project directory";
             arg.reject::<()>(format!("cannot read {path:?}: {error}"), help.to_owned());

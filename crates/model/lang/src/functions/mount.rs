@@ -61,7 +61,7 @@ pub(crate) static BIND: Function = Function {
         let from = call.site.call.filename().to_owned();
         let path = call.field("path", |arg| {
             let path = arg.text()?;
-            resolve_directory(&from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
+            arg.session.locate(resolve_directory, &from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
         });
         let read_only = call.field_or("read_only", false, |arg| arg.flag());
         let exclude = call.field_or("exclude", Vec::new(), |arg| arg.items(|item| item.text()));

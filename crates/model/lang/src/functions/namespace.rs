@@ -34,6 +34,18 @@ pub(crate) static NAMESPACE: Function = Function {
                 "The network volumes that the namespace's deployers may mount.",
             ),
             optional(
+                "domains",
+                "[\"shop.example.com\", \"*.shop.example.com\"]",
+                "[]",
+                "The host names that the namespace's services may route on the shared gateway. \"*.\" matches one label.",
+            ),
+            optional(
+                "ports",
+                "[25]",
+                "[]",
+                "The node ports below 1024, or of the fleet's gateways, that the namespace's deployers may use.",
+            ),
+            optional(
                 "privileged",
                 "True",
                 "False",
@@ -54,6 +66,8 @@ pub(crate) static NAMESPACE: Function = Function {
             packages: call.field("packages", |arg| arg.bytes()),
             taints: call.field("taints", |arg| arg.items(|item| item.text())).into_iter().flatten().collect(),
             volumes: call.field("volumes", |arg| arg.items(network_volume)).into_iter().flatten().collect(),
+            domains: call.field("domains", |arg| arg.items(super::route::host)).into_iter().flatten().collect(),
+            ports: call.field("ports", |arg| arg.items(port_number)).into_iter().flatten().collect(),
             privileged: call.field_or("privileged", false, |arg| arg.flag()),
             team: None,
         };
@@ -61,6 +75,10 @@ pub(crate) static NAMESPACE: Function = Function {
         Outcome::Nothing
     },
 };
+
+fn port_number(arg: &Arg<'_, '_>) -> Option<u16> {
+    arg.integer(1, u16::MAX.into())
+}
 
 fn network_volume(arg: &Arg<'_, '_>) -> Option<VolumeSource> {
     arg.component("a call to nfs() or rbd()", |component| match component {

@@ -67,7 +67,7 @@ pub(crate) static SLO: Function = Function {
         if let Some(((name, (service, place)), objective)) = name.zip(service).zip(objective)
             && declarations.count(call)
         {
-            let objective = Objective { objective, latency, window };
+            let objective = Objective { objective, latency, window, inherited: false };
             declarations.objectives.push(UnresolvedObjective { name, service, place, objective });
         }
         Outcome::Nothing
@@ -90,9 +90,14 @@ pub(crate) fn attach_objectives(session: &Session<'_>) {
     for UnresolvedObjective { name, service, place, objective } in
         std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MAX_TOTAL + 1)
     {
-        let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
-        let own = declarations.spec.services.get_mut(&full);
-        if own.and_then(|own| own.objectives.insert(name.clone(), objective)).is_some() {
+        let objectives = if session.team.is_none() && declarations.spec.may_be_in_team_stack(&service) {
+            declarations.spec.stack_objectives.entry(service.clone()).or_default()
+        } else {
+            let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
+            let Some(own) = declarations.spec.services.get_mut(&full) else { continue };
+            &mut own.objectives
+        };
+        if objectives.insert(name.clone(), objective).is_some() {
             session.report(Report::new(place, format!("{service} already has an SLO {name}")));
         }
     }

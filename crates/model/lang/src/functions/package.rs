@@ -31,7 +31,7 @@ pub(crate) static DIRECTORY: Function = Function {
         let path = call.field("path", |arg| {
             let path = arg.text()?;
             let help = "use a directory inside the project directory";
-            match resolve_directory(&from, &path) {
+            match arg.session.locate(resolve_directory, &from, &path) {
                 Ok(resolved) => Some(resolved),
                 Err(error) => arg.reject(format!("cannot pack {path:?}: {error}"), help.to_owned()),
             }

@@ -2,7 +2,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use icefield_spec::{
-    Backend, IpRange, IpRules, Millis, Name, Page, Port, RateLimit, Route, RouteAction, RouteAuth, StreamRoute,
+    Backend, IpRange, IpRules, Millis, Name, Page, Port, RateLimit, Route, RouteAction, RouteAuth, ServiceName, Sticky,
+    StreamRoute,
 };
 
 use super::secret::secret;
@@ -10,7 +11,7 @@ use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
-use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::docs::{FunctionDoc, optional, positional};
 use crate::report::Report;
 
 /// A route of either kind.
@@ -25,6 +26,19 @@ pub(crate) enum AnyRoute {
     },
 }
 
+/// The action of a route without `to`, until a service declares it.
+const DEFAULT_UPSTREAM: RouteAction = RouteAction::Forward(Vec::new());
+
+impl AnyRoute {
+    /// True if `to` was omitted.
+    pub(super) fn lacks_upstream(&self) -> bool {
+        match self {
+            Self::Http(route) => route.to == DEFAULT_UPSTREAM,
+            Self::Stream { route, .. } => route.to.is_empty(),
+        }
+    }
+}
+
 pub(crate) static ROUTE: Function = Function {
     doc: FunctionDoc {
         name: "route",
@@ -33,14 +47,16 @@ pub(crate) static ROUTE: Function = Function {
             positional(
                 "pattern",
                 "\"shop.example.com/api/*\"",
-                "\"HOST\", \"HOST/PATH\" or \"/PATH\" for any host. A host may begin with \"*.\", and a path may end with \"/*\". Or \
+                "\"HOST\", \"HOST/PATH\" or \"/PATH\" (on a gateway for any host, on a service for the application's own). \
+                 A host may begin with \"*.\", and a path may end with \"/*\". Or \
                  a port: \"5432/tcp\", \"53/udp\".",
             ),
-            required(
+            optional(
                 "to",
                 "\"web\"",
+                "None",
                 "The upstream: a service (\"SERVICE:PORT\" unless it has an http port or only one), weighted services like \
-                 {\"web\": 9, \"next\": 1}, redirect() or page().",
+                 {\"web\": 9, \"next\": 1}, redirect() or page(). Defaults to the service that declares the route.",
             ),
             optional("strip", "\"/api\"", "None", "A path prefix to strip before forwarding."),
             optional(
@@ -57,7 +73,12 @@ pub(crate) static ROUTE: Function = Function {
             ),
             optional("response_headers", "{\"Server\": \"\"}", "{}", "Headers to set in responses; \"\" removes one."),
             optional("max_body", "\"10MiB\"", "None", "The maximum request body size."),
-            optional("timeout", "\"5s\"", "\"1m\"", "How long to wait for the upstream's response headers."),
+            optional(
+                "timeout",
+                "\"5s\"",
+                "\"1m\"",
+                "How long to wait for the upstream's response headers. gRPC calls have no default.",
+            ),
             optional(
                 "rate_limit",
                 "\"100/s\"",
@@ -72,6 +93,12 @@ pub(crate) static ROUTE: Function = Function {
                 "None",
                 "Authentication: basic_auth() or forward_auth().",
             ),
+            optional(
+                "sticky",
+                "\"cookie\"",
+                "None",
+                "Sticky sessions: keeps each client on one replica, by a \"cookie\" or by its \"ip\" address.",
+            ),
             optional("compress", "True", "False", "True to gzip text responses."),
             optional(
                 "fallback",
@@ -84,9 +111,9 @@ pub(crate) static ROUTE: Function = Function {
     },
     call: |call| {
         let pattern = call.field("pattern", |arg| Some((arg.text()?, stream_port(arg)?)));
-        let to = call.field("to", action);
+        let to = call.field_or("to", DEFAULT_UPSTREAM, action);
         let clients = IpRules { allow: call.field("allow", ranges), deny: call.field_or("deny", Vec::new(), ranges) };
-        let route = pattern.zip(to).and_then(|((pattern, port), to)| match port {
+        let route = pattern.and_then(|(pattern, port)| match port {
             Some((name, port)) => stream(call, to, clients).map(|route| AnyRoute::Stream { name, port, route }),
             None => Some(AnyRoute::Http(Box::new(with_options(call, Route { clients, ..Route::new(&pattern, to) })))),
         });
@@ -153,7 +180,7 @@ pub(crate) static FORWARD_AUTH: Function = Function {
     doc: FunctionDoc {
         name: "forward_auth",
         summary: "Delegates authorization to a service, which receives each request's headers. Any response other than 2xx is returned to \
-         the client.",
+         the client, and so are the cookies that a 2xx sets.",
         parameters: &[
             positional("service", "\"login\"", "The service, or \"SERVICE:PORT\"."),
             optional(
@@ -178,6 +205,30 @@ pub(crate) static FORWARD_AUTH: Function = Function {
         Outcome::component(to.map(|to| Component::Auth(RouteAuth::Forward { to, path, headers })))
     },
 };
+
+pub(super) fn any_route(arg: &Arg<'_, '_>) -> Option<AnyRoute> {
+    arg.component("a call to route()", |component| match component {
+        Component::Route(route) => Some(route),
+        _ => None,
+    })
+}
+
+/// Reads a route that `service` declares.
+pub(super) fn service_route(arg: &Arg<'_, '_>, service: &Name) -> Option<Route> {
+    let AnyRoute::Http(mut route) = any_route(arg)? else {
+        let help = "list the port in public = […], or route it in a gateway()".to_owned();
+        return arg.reject("a service can declare only HTTP routes", help);
+    };
+    if route.to == DEFAULT_UPSTREAM {
+        route.to = RouteAction::Forward(vec![Backend::of(ServiceName::new(None, service))]);
+    }
+    Some(*route)
+}
+
+/// Reads a host name, whose case does not matter.
+pub(super) fn host(arg: &Arg<'_, '_>) -> Option<String> {
+    Some(arg.text()?.to_ascii_lowercase())
+}
 
 /// Reads a pattern like `53/udp` as a port with a name. Returns `Some(None)` for a pattern of HTTP.
 fn stream_port(arg: &Arg<'_, '_>) -> Option<Option<(Name, Port)>> {
@@ -217,6 +268,7 @@ fn with_options(call: &mut Call<'_, '_>, route: Route) -> Route {
                 _ => None,
             })
         }),
+        sticky: call.field("sticky", |arg| arg.choice(&[("cookie", Sticky::Cookie), ("ip", Sticky::Ip)])),
         compress: call.field_or("compress", false, |arg| arg.flag()),
         fallback: call.field("fallback", |arg| {
             arg.component("a call to page()", |component| match component {

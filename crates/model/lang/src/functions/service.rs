@@ -1,5 +1,6 @@
 use icefield_spec::{Autoscale, Health, Service, Unit, Update};
 
+use super::route::service_route;
 use super::rule::rules;
 use super::unit::unit;
 use super::volume::{VolumeSettings, named_volume};
@@ -43,6 +44,12 @@ pub(crate) static SERVICE: Function = Function {
                 "[]",
                 "Ports to expose publicly. On nodes with a public address, all other ports only accept connections from cluster \
                  nodes. A container's port is published under its own number.",
+            ),
+            optional(
+                "routes",
+                "[route(\"/*\"), route(\"shop.example.com\")]",
+                "None",
+                "HTTP routes on the shared gateway. If a team's stack declares none, its service web gets route(\"/*\"); [] prevents that.",
             ),
             network::ALIASES,
             network::HEADLESS,
@@ -138,10 +145,13 @@ pub(crate) static SERVICE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (unit, VolumeSettings { named, backups }) = unit(call);
+        let (mut unit, VolumeSettings { named, backups }) = unit(call);
         let daemon = call.field_or("daemon", false, |arg| arg.flag());
         let update = update_strategy(call, &unit);
         let (replicas, autoscale) = replicas(call, daemon);
+        if autoscale.as_ref().is_some_and(|auto| auto.idle.is_some()) && unit.health.is_none() {
+            unit.health = wake_check(&unit);
+        }
         let service = Service {
             autoscale,
             daemon,
@@ -155,6 +165,7 @@ pub(crate) static SERVICE: Function = Function {
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),
             deadline_from: call.field("deadline_from", |arg| arg.service_name()),
+            routes: call.field("routes", |arg| arg.items(|item| service_route(item, name.as_ref()?))),
             dns: network::service_dns(call),
             ..Service::new(replicas, unit)
         };
@@ -178,6 +189,16 @@ fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
         call.session.report(Report::new(call.location(step), message).help("remove one of the two".to_owned()));
     }
     (0, None)
+}
+
+/// Returns the default health check of a service that scales to zero. Without one, each wake would wait for the minimum uptime.
+fn wake_check(unit: &Unit) -> Option<Health> {
+    // An image may bring its own check.
+    if unit.run.is_sandboxed() {
+        return None;
+    }
+    let (port, _) = unit.ports.get_key_value("http")?;
+    Some(Health::new(icefield_spec::Probe::Tcp { port: port.clone() }))
 }
 
 /// Reads the update strategy of a service. A deadline that is not declared follows from the times that `unit` needs.

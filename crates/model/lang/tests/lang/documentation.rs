@@ -91,7 +91,7 @@ fn every_default_means_the_same_as_nothing() {
                 Some(_)
                     if matches!(
                         (function.name, parameter.name),
-                        ("job", "run") | ("dump", "restore") | ("pool", "cpu" | "memory")
+                        ("job", "run") | ("gateway", "domain") | ("dump", "restore") | ("pool", "cpu" | "memory")
                     ) =>
                 {
                     Some(format!("{} = {}", parameter.name, parameter.kind))

@@ -3,6 +3,7 @@
 mod common;
 mod documentation;
 mod errors;
+mod floating_ip;
 mod language;
 mod library;
 mod properties;

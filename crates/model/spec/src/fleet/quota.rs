@@ -34,6 +34,12 @@ pub struct Quota {
     /// The network volumes that its deployers may mount.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub volumes: BTreeSet<VolumeSource>,
+    /// The host names that its services may route on the shared gateway. `*.` matches one label. Environments do not inherit them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub domains: BTreeSet<String>,
+    /// The node ports below 1024, or of the fleet's gateways, that its deployers may use.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ports: BTreeSet<u16>,
     /// True if its deployers may use NixOS modules, and the users, groups and capabilities that nodes allow.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,

@@ -9,7 +9,10 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Backend, IpRange, Name, Port, Route, RouteAction, RouteAuth, ServiceName, Spec, StreamRoute};
+use crate::{
+    Acme, Backend, Bytes, Cpu, FloatingIp, Health, IpRange, Millis, Name, Port, Probe, Route, Run, Service,
+    ServiceName, Spec, StreamRoute, Unit,
+};
 
 /// The routes and certificates of a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +21,9 @@ pub struct Gateway {
     /// The HTTP routes. The most specific match wins, so order does not matter.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+    /// The domain below which each application gets a host name. It makes this the shared gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
     /// The routes for TCP and UDP, by the name of the gateway's port.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub streams: BTreeMap<Name, StreamRoute>,
@@ -31,8 +37,17 @@ pub struct Gateway {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub trusted_proxies: Vec<IpRange>,
+    /// The address that follows a healthy replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating_ip: Option<FloatingIp>,
     /// The connection limit per replica. A single client may use a quarter of it.
     pub connections: u32,
+    /// The time after which a client's connection without a request is closed. Defaults to one minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_timeout: Option<Millis>,
+    /// The time for which a client may stop reading a response. Defaults to ten minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub send_timeout: Option<Millis>,
     /// True to write an access log.
     pub access_log: bool,
 }
@@ -52,44 +67,15 @@ pub enum GatewayTls {
     SelfSigned {},
 }
 
-/// A certificate authority that speaks ACME (RFC 8555).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Acme {
-    /// The contact email of the ACME account.
-    pub email: String,
-    /// The URL of the CA's directory.
-    pub directory: String,
-    /// The challenge type.
-    pub challenge: AcmeChallenge,
-}
-
-/// A way to prove control of a host name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum AcmeChallenge {
-    /// HTTP-01: a file on port 80.
-    Http,
-    /// TLS-ALPN-01: a certificate on port 443 (RFC 8737).
-    TlsAlpn,
-    /// DNS-01: a TXT record, which this command of the leader sets.
-    Dns(Vec<String>),
-}
-
-impl Acme {
-    /// The directory of Let's Encrypt.
-    pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-    /// The name of the secret with the ACME accounts, and the name prefix of the certificate secrets.
-    pub const SECRET: &str = "icefield-acme";
-    /// The maximum number of host names of one gateway. All their certificates are one secret.
-    pub const MAX_HOSTS: usize = 100;
-}
-
 impl Gateway {
     /// The name of the port for HTTP without TLS.
     pub const HTTP: &str = "http";
     /// The name of the port for HTTP with TLS.
     pub const HTTPS: &str = "https";
+    /// The default of [`Self::idle_timeout`].
+    pub const IDLE_TIMEOUT: Millis = Millis::new(60_000);
+    /// The default of [`Self::send_timeout`].
+    pub const SEND_TIMEOUT: Millis = Millis::new(600_000);
     /// The default of [`Self::connections`].
     pub const DEFAULT_MAX_CONNECTIONS: u32 = 5_000;
     /// The maximum number of routes of one gateway.
@@ -101,17 +87,14 @@ impl Gateway {
         self.routes.iter().flat_map(Route::backends).chain(streams)
     }
 
-    pub(crate) fn backends_mut(&mut self) -> Vec<&mut Backend> {
-        let mut all: Vec<&mut Backend> = self.streams.values_mut().flat_map(|stream| &mut stream.to).collect();
-        for route in &mut self.routes {
-            if let RouteAction::Forward(backends) = &mut route.to {
-                all.extend(backends);
-            }
-            if let Some(RouteAuth::Forward { to, .. }) = &mut route.auth {
-                all.push(to);
-            }
-        }
-        all
+    pub(crate) fn backends_mut(&mut self) -> impl Iterator<Item = &mut Backend> {
+        let streams = self.streams.values_mut().flat_map(|stream| &mut stream.to);
+        self.routes.iter_mut().flat_map(Route::backends_mut).chain(streams)
+    }
+
+    /// True if it has HTTP routes, or a domain for those of services.
+    pub const fn serves_http(&self) -> bool {
+        !self.routes.is_empty() || self.domain.is_some()
     }
 
     /// Returns the upstream services.
@@ -126,21 +109,24 @@ impl Gateway {
 
     /// Returns the secrets that the spec refers to.
     pub fn secret_names(&self) -> BTreeSet<Name> {
+        let mut names = self.proxy_secret_names();
+        names.extend(self.floating_ip.iter().flat_map(|floating| floating.secret_env.values().cloned()));
+        names
+    }
+
+    /// Returns the secrets that the proxy needs. It faces the internet, so it does not get the hook's cloud credentials.
+    pub fn proxy_secret_names(&self) -> BTreeSet<Name> {
         let certificates = match &self.tls {
             Some(GatewayTls::Secrets { secrets }) => secrets.as_slice(),
             _ => &[],
         };
-        let users = self.routes.iter().filter_map(|route| match &route.auth {
-            Some(RouteAuth::Basic { secret }) => Some(secret),
-            _ => None,
-        });
+        let users = self.routes.iter().filter_map(Route::secret);
         certificates.iter().chain(users).cloned().collect()
     }
 
-    /// Returns the CA of the gateway `name`, and the secret with its [`crate::IssuedCertificates`].
-    pub fn acme(&self, name: &ServiceName) -> Option<(&Acme, Name)> {
-        let Some(GatewayTls::Acme(acme)) = &self.tls else { return None };
-        Some((acme, Name::new(&format!("{}-{name}", Acme::SECRET)).ok()?))
+    /// Returns the ACME settings, if a CA issues the certificates.
+    pub const fn acme(&self) -> Option<&Acme> {
+        if let Some(GatewayTls::Acme(acme)) = &self.tls { Some(acme) } else { None }
     }
 }
 
@@ -148,30 +134,65 @@ impl Default for Gateway {
     fn default() -> Self {
         Self {
             routes: Vec::new(),
+            domain: None,
             streams: BTreeMap::new(),
             tls: None,
             allow_http: false,
+            floating_ip: None,
             trusted_proxies: Vec::new(),
             connections: Self::DEFAULT_MAX_CONNECTIONS,
+            idle_timeout: None,
+            send_timeout: None,
             access_log: true,
         }
     }
 }
 
 impl Spec {
-    /// Returns the services that are gateways.
+    /// Returns a gateway with its effective routes; see [`crate::Ingress`].
+    pub fn gateway(&self, name: &ServiceName) -> Option<&Arc<Gateway>> {
+        let declared = self.services.get(name)?.gateway.as_ref()?;
+        Some(self.ingress.gateways.get(name).unwrap_or(declared))
+    }
+
+    /// Returns all gateways with their effective routes.
     pub fn gateways(&self) -> impl Iterator<Item = (&ServiceName, &Gateway)> {
+        self.declared_gateways().filter_map(|(name, _)| Some((name, &**self.gateway(name)?)))
+    }
+
+    /// Returns all gateways with only the routes that they declare themselves.
+    pub fn declared_gateways(&self) -> impl Iterator<Item = (&ServiceName, &Gateway)> {
         self.services.iter().filter_map(|(name, service)| Some((name, service.gateway.as_deref()?)))
     }
 
+    /// Adds a gateway for `*.localhost` to the fleet of a developer's cluster, if its services have routes but it has no gateway.
+    pub fn add_local_gateway(&mut self) {
+        /// Not 8080, which applications often publish themselves.
+        const PORT: u16 = 7780;
+        let has_routes = self.services.values().any(|service| service.routes.iter().any(|routes| !routes.is_empty()));
+        if !has_routes || self.services.values().any(|service| service.gateway.is_some()) {
+            return;
+        }
+        let [name, port] = ["dev-gateway", Gateway::HTTP].map(|name| Name::new(name).expect("these are valid names"));
+        let unit = Unit {
+            ports: [(port.clone(), Port::Fixed(PORT))].into(),
+            health: Some(Health::new(Probe::Tcp { port })),
+            ..Unit::new(Run::Gateway {}, Cpu::from_millis(10), Bytes::new(128 << 20))
+        };
+        let gateway = Gateway { domain: Some("localhost".to_owned()), ..Gateway::default() };
+        let service = Service { daemon: true, gateway: Some(Arc::new(gateway)), ..Service::new(0, unit) };
+        self.services.entry(ServiceName::new(None, &name)).or_insert(service);
+    }
+
     /// Adapts the gateways to a cluster on a developer's machine, which has no root and which Let's Encrypt cannot reach. Ports below
-    /// 1024 rise by 8000, and certificates from Let's Encrypt become self-signed ones.
+    /// 1024 rise by 8000, floating IPs are dropped, and certificates from Let's Encrypt become self-signed ones.
     pub fn make_gateways_local(&mut self) {
         for service in self.services.values_mut() {
             let Some(gateway) = &mut service.gateway else { continue };
             if matches!(&gateway.tls, Some(GatewayTls::Acme(acme)) if acme.directory == Acme::LETS_ENCRYPT) {
                 Arc::make_mut(gateway).tls = Some(GatewayTls::SelfSigned {});
             }
+            Arc::make_mut(gateway).floating_ip = None;
             for port in service.unit.ports.values_mut() {
                 if let Port::Fixed(number @ ..1024) | Port::Tcp(number @ ..1024) | Port::Udp(number @ ..1024) = port {
                     *number += 8_000;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Gateway, MeshConfig, Name, Timestamp};
+use crate::{Gateway, MeshConfig, Name};
 
 /// The config file that a proxy watches. It contains secrets, so it does not implement `Debug`.
 #[derive(Default, Serialize, Deserialize)]
@@ -15,9 +15,12 @@ pub struct ProxyConfig {
     /// The secrets that the routes use. Deleted and non-UTF-8 secrets are omitted.
     pub secrets: BTreeMap<Name, String>,
     /// The ACME certificates and pending challenges.
-    pub issued: IssuedCertificates,
+    pub issued: Vec<AcmeHost>,
     /// The settings of the mesh, if this is its proxy. Then `gateway` has only the limits.
     pub mesh: Option<MeshConfig>,
+    /// The services that scale to zero. Requests for them wait for a replica.
+    #[serde(default)]
+    pub on_demand: Vec<crate::ServiceName>,
     /// The zone of the node.
     pub zone: Option<String>,
     /// The path of the agent's binary.
@@ -31,25 +34,24 @@ impl ProxyConfig {
     pub const FILE: &str = "proxy.json";
 }
 
-/// The certificates of a gateway from a CA, and the challenges that it must answer. The leader stores them as a secret.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct IssuedCertificates {
-    /// The certificates, by host name.
-    pub certificates: BTreeMap<String, IssuedCertificate>,
-    /// The key authorizations for HTTP-01, by token.
-    pub http: BTreeMap<String, String>,
-    /// The SHA-256 digests of the key authorizations for TLS-ALPN-01, by host name.
-    pub tls_alpn: BTreeMap<String, [u8; 32]>,
+/// The data with which a proxy serves and validates one ACME name. The leader stores it as a secret.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct AcmeHost {
+    /// The host name. It may begin with `*.`.
+    pub name: String,
+    /// The chain and the private key, once they are issued.
+    pub pem: Option<String>,
+    /// The challenge of the current order.
+    pub challenge: Option<PendingChallenge>,
 }
 
-/// One certificate from a CA.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IssuedCertificate {
-    /// The chain and the private key.
-    pub pem: String,
-    /// The URL of the CA's directory.
-    pub directory: String,
-    /// The renewal time, at two thirds of the certificate's lifetime.
-    pub renew: Timestamp,
+/// The responses to a challenge that a CA is about to validate.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PendingChallenge {
+    /// The last segment of the path for HTTP-01.
+    pub token: String,
+    /// The response body for HTTP-01.
+    pub key_authorization: String,
+    /// The SHA-256 digest of the key authorization, for TLS-ALPN-01.
+    pub digest: [u8; 32],
 }

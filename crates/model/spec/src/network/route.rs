@@ -13,7 +13,7 @@ use crate::{Bytes, Gateway, Millis, Name, ServiceName};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// A lowercase host name, a `*.` wildcard for one label, or empty for any host.
+    /// A lowercase host name, a `*.` wildcard for one label, or empty: any host on a gateway, the application's own on a service.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub host: String,
     /// An exact path, or a prefix if it ends in `/*`.
@@ -23,7 +23,7 @@ pub struct Route {
     /// A path prefix to strip before forwarding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strip: Option<String>,
-    /// True if the upstream speaks cleartext HTTP/2 (h2c). gRPC always uses it, and WebSockets never do.
+    /// True if the upstream speaks cleartext HTTP/2 (h2c). gRPC always uses it, and upgrades never do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http2: bool,
     /// Headers to set in requests. An empty value removes the header.
@@ -35,7 +35,7 @@ pub struct Route {
     /// The maximum request body size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_body: Option<Bytes>,
-    /// The timeout for response headers, measured from the last request data. Defaults to one minute.
+    /// The timeout for response headers, measured from the last request data. Defaults to one minute, and to none for gRPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Millis>,
     /// The rate limit per client and gateway replica.
@@ -53,6 +53,19 @@ pub struct Route {
     /// The response while no replica can be reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<Page>,
+    /// Session affinity: keeps each client on one replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sticky: Option<Sticky>,
+}
+
+/// The way in which a sticky route recognizes a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Sticky {
+    /// A cookie that the gateway sets. The client stays for as long as its replica is healthy.
+    Cookie,
+    /// A consistent hash of the client's address. A new replica takes its share of the clients.
+    Ip,
 }
 
 /// The action of a [`Route`].
@@ -173,6 +186,7 @@ impl Route {
             auth: None,
             compress: false,
             fallback: None,
+            sticky: None,
         }
     }
 
@@ -192,6 +206,17 @@ impl Route {
         let auth = if let Some(RouteAuth::Forward { to, .. }) = &self.auth { Some(to) } else { None };
         own.iter().chain(auth)
     }
+
+    pub(crate) fn backends_mut(&mut self) -> impl Iterator<Item = &mut Backend> {
+        let own = if let RouteAction::Forward(backends) = &mut self.to { Some(backends) } else { None };
+        let auth = if let Some(RouteAuth::Forward { to, .. }) = &mut self.auth { Some(to) } else { None };
+        own.into_iter().flatten().chain(auth)
+    }
+
+    /// Returns the secret with the users for basic authentication.
+    pub const fn secret(&self) -> Option<&Name> {
+        if let Some(RouteAuth::Basic { secret }) = &self.auth { Some(secret) } else { None }
+    }
 }
 
 /// True if `pattern`, in the syntax of [`Route::path`], matches `path`.
@@ -203,6 +228,11 @@ pub(crate) fn covers(pattern: &str, path: &str) -> bool {
 }
 
 impl Backend {
+    /// Creates a backend for the default port of `service`.
+    pub const fn of(service: ServiceName) -> Self {
+        Self { service, port: None, weight: 1 }
+    }
+
     /// Returns the entry of `ports` that is meant: the named one, else `http`, else the only one.
     pub fn port_of<'p, T>(&self, ports: &'p BTreeMap<Name, T>) -> Option<&'p T> {
         ports.get(self.port_name(ports)?)

@@ -41,6 +41,9 @@ pub struct Objective {
     pub latency: Option<Millis>,
     /// The rolling window.
     pub window: Millis,
+    /// True if the fleet declares it for a team's service. Set by the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherited: bool,
 }
 
 impl Objective {

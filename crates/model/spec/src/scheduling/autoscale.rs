@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Millis, Name, Service, Spec};
+use crate::{Millis, Name, Service, ServiceName, Spec};
 
 /// The horizontal autoscaling settings of a service.
 ///
@@ -14,10 +14,13 @@ use crate::{Millis, Name, Service, Spec};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Autoscale {
-    /// The minimum number of replicas.
+    /// The minimum number of replicas while the service is awake. `auto(min = 0)` sets it to 1, and sets `idle`.
     pub min: u32,
     /// The maximum number of replicas.
     pub max: u32,
+    /// The time without requests after which the service scales to zero. Absent if it never does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle: Option<Millis>,
     /// The target load per replica.
     pub target: LoadTarget,
     /// The maximum time for which replicas stay after they were last needed.
@@ -53,6 +56,8 @@ pub struct LoadTarget {
 }
 
 impl Autoscale {
+    /// The default of [`Self::idle`] for `auto(min = 0)`.
+    pub const IDLE: Millis = Millis::new(900_000);
     /// The default of [`Self::scale_down_delay`], which is that of Kubernetes.
     pub const SCALE_DOWN_DELAY: Millis = Millis::new(300_000);
     /// The default of [`Self::day`], and its largest value.
@@ -66,6 +71,7 @@ impl Autoscale {
         Self {
             min,
             max,
+            idle: None,
             target,
             scale_down_delay: Self::SCALE_DOWN_DELAY,
             day: Self::DAY,
@@ -74,13 +80,28 @@ impl Autoscale {
         }
     }
 
-    /// Clamps a replica count to the configured bounds.
+    /// Returns the lowest and the highest replica count, as `auto()` declares them.
+    pub const fn bounds(&self) -> [u32; 2] {
+        [if self.idle.is_some() { 0 } else { self.min }, self.max]
+    }
+
+    /// Clamps the replica count of a service that is awake to the configured bounds.
     pub fn clamp(&self, replicas: u32) -> u32 {
         replicas.min(self.max).max(self.min)
     }
 }
 
 impl Service {
+    /// Returns the time without requests after which the service scales to zero; `None` if it never does.
+    pub fn idle_timeout(&self) -> Option<Millis> {
+        self.autoscale.as_ref()?.idle
+    }
+
+    /// True if the service scales to zero and has no replicas.
+    pub fn is_asleep(&self) -> bool {
+        self.replicas == 0 && self.idle_timeout().is_some()
+    }
+
     /// Returns the highest replica count that the service can reach without a spec change.
     pub fn max_replicas(&self) -> u32 {
         self.autoscale.as_ref().map_or(self.replicas, |auto| auto.max.max(self.replicas))
@@ -93,6 +114,15 @@ impl Service {
 }
 
 impl Spec {
+    /// Returns those of `services` that scale to zero, each with its idle timeout.
+    pub fn idle_timeouts<'a>(
+        &self,
+        services: impl IntoIterator<Item = &'a ServiceName>,
+    ) -> BTreeMap<ServiceName, Millis> {
+        let entry = |name: &ServiceName| self.services.get(name)?.idle_timeout().map(|idle| (name.clone(), idle));
+        services.into_iter().filter_map(entry).collect()
+    }
+
     /// Resets autoscaled services to their declared replica count.
     pub fn reset_autoscaled(&mut self) {
         for service in self.services.values_mut() {

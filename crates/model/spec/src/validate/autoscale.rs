@@ -11,18 +11,30 @@ const MAX_NAME: usize = 128;
 impl Check<'_> {
     /// Checks the horizontal autoscaling settings.
     pub(super) fn autoscale(&mut self, path: &str, service: &Service) {
-        let Some(Autoscale { min, max, target, scale_down_delay, day, .. }) = &service.autoscale else { return };
+        let Some(Autoscale { min, max, idle, target, scale_down_delay, day, recommend, .. }) = &service.autoscale
+        else {
+            return;
+        };
         let at = format!("{path}.replicas");
-        if *min == 0 {
-            self.report(&at, "min is 0, but scaling to zero is not supported: there would be no load to measure")
-                .help = Some("write min = 1".into());
+        if *min == 0 || idle.is_some() && *min != 1 {
+            self.report(&at, format!("min is {min}, but a spec declares scale to zero with `idle` and a min of 1"));
+        }
+        if let Some(idle) = idle {
+            if !(Millis::new(1_000)..=Autoscale::DAY).contains(idle) {
+                self.report(&at, format!("idle is {idle}, but must be from 1s to 24h"));
+            }
+            if *recommend {
+                self.report(&at, "mode = \"recommend\" changes nothing, so it cannot scale to zero").help =
+                    Some("remove mode, or write min = 1".into());
+            }
         }
         if max < min || *max > Service::MAX_REPLICAS {
             self.report(&at, format!("max is {max}, but must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
-        if service.daemon || service.unit.is_singleton() || service.unit.own_volumes().next().is_some() {
+        let is_stateful = service.unit.own_volumes().next().is_some();
+        if service.daemon || service.unit.is_singleton() || is_stateful && *max > 1 {
             self.report(&at, "daemons, singletons and stateful services cannot be autoscaled horizontally").help =
-                Some("set a fixed replica count".into());
+                Some("set a fixed replica count; one with local volumes may also have auto(min = 0, max = 1)".into());
         }
         if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(scale_down_delay) {
             self.report(&at, format!("scale_down_delay is {scale_down_delay}, but must be from 1s to 1h"));

@@ -1,10 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::Check;
-use crate::{
-    Acme, AcmeChallenge, Backend, Gateway, GatewayTls, HttpEndpoint, Millis, Name, Page, Port, Route, RouteAction,
-    RouteAuth, Run, Service, ServiceName,
-};
+use crate::{Backend, Gateway, Millis, Name, Page, Port, Route, RouteAction, RouteAuth, Run, Service, ServiceName};
 
 /// The maximum size of a gateway as JSON, in bytes. It is copied into the config of every node that runs it.
 const MAX_SIZE: usize = 1 << 20;
@@ -21,8 +18,13 @@ impl Check<'_> {
         }
         let Some(gateway) = service.gateway.as_deref() else { return };
         let count = gateway.routes.len() + gateway.streams.len();
-        if !(1..=Gateway::MAX_ROUTES).contains(&count) {
-            self.report(format!("{path}.routes"), format!("{count} routes; must be from 1 to {}", Gateway::MAX_ROUTES));
+        if count == 0 && gateway.domain.is_none() {
+            self.report(format!("{path}.routes"), "the gateway has neither routes nor a domain").help =
+                Some("to serve the routes of services, add domain = \"apps.example.com\"".into());
+            return;
+        }
+        if count > Gateway::MAX_ROUTES {
+            self.report(format!("{path}.routes"), format!("{count} routes; the limit is {}", Gateway::MAX_ROUTES));
             return;
         }
         if !serde_json::to_vec(gateway).is_ok_and(|json| json.len() <= MAX_SIZE) {
@@ -30,19 +32,21 @@ impl Check<'_> {
                 Some("serve large pages from a service".into());
             return;
         }
+        if let Some(floating) = &gateway.floating_ip {
+            self.floating_ip(&format!("{path}.floating_ip"), name, service, floating);
+        }
+        for (field, timeout) in [("idle_timeout", gateway.idle_timeout), ("send_timeout", gateway.send_timeout)] {
+            if timeout.is_some_and(|timeout| !(1_000..=86_400_000).contains(&timeout.get())) {
+                self.report(format!("{path}.{field}"), format!("{field} must be from 1s to 24h"));
+            }
+        }
         if gateway.connections < 4 {
             self.report(format!("{path}.connections"), "at least 4 connections must be allowed");
         }
-        let mut patterns = BTreeSet::new();
-        for (at, route) in gateway.routes.iter().enumerate() {
-            let at = format!("{path}.routes.{at}");
-            if !patterns.insert(route.pattern()) {
-                self.report(&at, format!("duplicate route for {}", route.pattern()));
-            }
-            self.route_pattern(&at, route);
-            self.route_action(&at, route);
-            self.route_options(&at, route);
+        if let Some(domain) = &gateway.domain {
+            self.gateway_domain(&format!("{path}.domain"), name, domain);
         }
+        self.http_routes(path, &gateway.routes);
         for (port, stream) in &gateway.streams {
             let at = format!("{path}.routes");
             match service.unit.ports.get(port) {
@@ -59,13 +63,21 @@ impl Check<'_> {
         }
     }
 
+    pub(super) fn http_routes(&mut self, path: &str, routes: &[Route]) {
+        let mut patterns = BTreeSet::new();
+        for (at, route) in routes.iter().enumerate() {
+            let at = format!("{path}.routes.{at}");
+            if !patterns.insert(route.pattern()) {
+                self.report(&at, format!("duplicate route for {}", route.pattern()));
+            }
+            self.route_pattern(&at, route);
+            self.route_action(&at, route);
+            self.route_options(&at, route);
+        }
+    }
+
     fn route_pattern(&mut self, at: &str, route: &Route) {
-        let is_label = |label: &str| {
-            let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-            (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
-        };
-        let host = route.host.strip_prefix("*.").unwrap_or(&route.host);
-        if !route.host.is_empty() && (host.len() > 253 || !host.split('.').all(is_label)) {
+        if !route.host.is_empty() && !is_host_pattern(&route.host) {
             self.report(at, format!("invalid host name {:?}", route.host)).help = Some(
                 "write it like \"shop.example.com\" or \"*.example.com\", without https:// and without a port".into(),
             );
@@ -140,6 +152,9 @@ impl Check<'_> {
             return;
         }
         for backend in backends {
+            if self.namespace.is_none() && self.spec.may_be_in_team_stack(&backend.service) {
+                continue;
+            }
             let found = self.find_or_report(at, &backend.service.clone().into());
             let Some(service) = found.and_then(|found| self.spec.services.get(found)) else { continue };
             let name = &backend.service;
@@ -168,45 +183,12 @@ impl Check<'_> {
             self.report(at, message).help = help;
         }
     }
+}
 
-    fn gateway_tls(&mut self, at: &str, name: &ServiceName, gateway: &Gateway, tls: &GatewayTls) {
-        let acme = match tls {
-            GatewayTls::Secrets { secrets } if !(1..=Acme::MAX_HOSTS).contains(&secrets.len()) => {
-                self.report(at, format!("{} certificates; must be from 1 to {}", secrets.len(), Acme::MAX_HOSTS));
-                return;
-            }
-            GatewayTls::Secrets { .. } | GatewayTls::SelfSigned {} => return,
-            GatewayTls::Acme(acme) => acme,
-        };
-        // The leader calls the CA and runs the command, and a certificate speaks for the whole cluster.
-        if name.namespace().is_some() || self.spec.services.get(name).is_some_and(|own| own.namespace.is_some()) {
-            self.report(at, "acme() is not available to namespaced gateways").help =
-                Some("give it a certificate: tls = secret(\"certificate\")".into());
-        } else if gateway.acme(name).is_none() {
-            self.report(at, "the gateway's name is too long for the secret with its certificates");
-        }
-        let is_email = acme.email.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
-        if !is_email || !acme.email.bytes().all(|byte| byte.is_ascii_graphic()) {
-            self.report(at, format!("{:?} is not an e-mail address", acme.email));
-        }
-        let (headers, secret_headers) = Default::default();
-        self.endpoint(at, &HttpEndpoint { url: acme.directory.clone(), headers, secret_headers });
-        let hosts = gateway.hosts();
-        if !(1..=Acme::MAX_HOSTS).contains(&hosts.len()) {
-            let message = format!("the routes have {} host names; acme() needs 1 to {}", hosts.len(), Acme::MAX_HOSTS);
-            self.report(at, message);
-        }
-        match (&acme.challenge, hosts.iter().find(|host| host.starts_with('*'))) {
-            (AcmeChallenge::Dns(command), _) if command.is_empty() => {
-                self.report(at, "the command is empty");
-            }
-            (AcmeChallenge::Http | AcmeChallenge::TlsAlpn, Some(host)) => {
-                self.report(at, format!("a certificate for {host} requires the DNS-01 challenge")).help =
-                    Some("write acme(…, challenge = command([\"PROGRAM\"]))".into());
-            }
-            _ => {}
-        }
-    }
+/// True if a string is a lowercase host name, or one with `*.` before it.
+pub(super) fn is_host_pattern(pattern: &str) -> bool {
+    pattern.len() <= 253
+        && pattern.strip_prefix("*.").unwrap_or(pattern).split('.').all(|label| Name::new(label).is_ok())
 }
 
 /// True if a string is one plain path, or one with `/*` at its end.

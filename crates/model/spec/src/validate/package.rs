@@ -37,9 +37,10 @@ impl Check<'_> {
         }
     }
 
-    /// Reports a path outside the project directory.
+    /// Reports a path that is not relative to the project directory. Leading `..` is confined to the repository when the files are packed.
     pub(super) fn project_path(&mut self, at: &str, path: &str) {
-        let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
+        let leads_out =
+            path.starts_with('/') || path.split('/').skip_while(|part| *part == "..").any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {
             let problem = self.report(at, format!("{path:?} is outside the project directory"));
             problem.help = Some("use a relative path inside the project directory".into());

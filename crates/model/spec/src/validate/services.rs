@@ -36,6 +36,7 @@ impl<'a> Check<'a> {
         self.autoscale(&path, service);
         self.autosize(&path, &service.unit);
         self.gateway(&path, name, service);
+        self.service_routes(&path, name, service);
         self.service_dns(&path, service);
         self.mesh_service(&path, name, service);
     }

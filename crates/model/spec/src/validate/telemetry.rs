@@ -67,9 +67,14 @@ impl Check<'_> {
     fn count_objectives(&mut self) {
         let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         for (name, service) in &self.spec.services {
-            *counts.entry(name.namespace()).or_default() += service.objectives.len();
+            let own = service.objectives.values().filter(|objective| !objective.inherited);
+            *counts.entry(name.namespace()).or_default() += own.count();
         }
-        let fleet = counts.remove(&None).unwrap_or(0);
+        let for_stacks: Vec<&Objective> = self.spec.stack_objectives.values().flat_map(BTreeMap::values).collect();
+        if for_stacks.iter().any(|slo| !(Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&slo.window)) {
+            self.report("stack_objectives", "the window of an SLO must be from 1h to 30d");
+        }
+        let fleet = counts.remove(&None).unwrap_or(0) + for_stacks.len();
         let mut limits = vec![
             ("the services without a namespace have".to_owned(), fleet, Objective::MAX_TOTAL),
             ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MAX_TOTAL),
@@ -87,7 +92,7 @@ impl Check<'_> {
     fn reserved_secret(&mut self) {
         let spec = self.spec;
         let services = spec.services.values().filter(|service| service.namespace.is_none());
-        let gateways = services.clone().flat_map(|service| &service.gateway).flat_map(|own| own.secret_names());
+        let gateways = services.clone().flat_map(Service::ingress_secrets);
         let jobs = spec.jobs.values().filter(|job| job.namespace.is_none()).map(|job| &job.unit);
         let units = services.map(|service| &service.unit).chain(jobs).flat_map(|unit| unit.secret_names());
         let sinks =

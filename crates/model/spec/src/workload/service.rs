@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allow, Autoscale, BackupPolicy, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective,
-    Revision, Rules, ServiceDns, ServiceName, Unit, Update,
+    Revision, Route, Rules, ServiceDns, ServiceName, Unit, Update,
 };
 
 /// A long-running, replicated workload.
@@ -65,6 +65,9 @@ pub struct Service {
     /// Its routes and certificates, if it is a gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Arc<Gateway>>,
+    /// Its routes on the shared gateway. If they are absent in all services of a team's stack, its main service gets one for `/*`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routes: Option<Vec<Route>>,
     /// Its aliases, and the behaviour of its virtual address.
     #[serde(default, skip_serializing_if = "ServiceDns::is_default")]
     pub dns: ServiceDns,
@@ -99,6 +102,7 @@ impl Service {
             deadline_from: None,
             objectives: BTreeMap::new(),
             gateway: None,
+            routes: None,
             dns: ServiceDns::default(),
             allow: Vec::new(),
         }
@@ -107,6 +111,13 @@ impl Service {
     /// True if the replicas are interchangeable, so they can be rescheduled or surged freely.
     pub fn is_stateless(&self) -> bool {
         !self.daemon && !self.rules.gang && self.unit.is_stateless()
+    }
+
+    /// Returns the secrets that its routes name, or those of its gateway.
+    pub fn ingress_secrets(&self) -> BTreeSet<Name> {
+        let of_gateway = self.gateway.iter().flat_map(|gateway| gateway.secret_names());
+        let of_dns = self.gateway.iter().flat_map(|gateway| gateway.dns_secrets());
+        self.routes.iter().flatten().filter_map(Route::secret).chain(of_dns).cloned().chain(of_gateway).collect()
     }
 
     /// Returns the service's revision: the hash of its unit.

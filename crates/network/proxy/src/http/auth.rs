@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
+use hyper::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, SET_COOKIE};
 use hyper::{HeaderMap, Request, Response};
 
 use super::body::{Content, RequestBody};
@@ -44,10 +44,12 @@ impl Users {
 }
 
 /// Authenticates a request, and adds the client's identity to its headers. Returns the auth service's response if that denies it.
+/// Otherwise the cookies that it sets are added to `cookies`.
 pub(super) async fn check(
     auth: &Auth,
     request: &mut Request<IncomingBody>,
     timeout: Duration,
+    cookies: &mut Vec<HeaderValue>,
 ) -> Result<Option<Response<Content>>, Rejection> {
     match auth {
         Auth::Basic(users) => {
@@ -76,10 +78,30 @@ pub(super) async fn check(
             } else if !reply.status().is_success() {
                 return Ok(Some(reply));
             }
+            cookies.extend(reply.headers().get_all(SET_COOKIE).iter().cloned());
             for (name, value) in reply.headers().iter().filter(|(name, _)| given.contains(name)) {
                 request.headers_mut().append(name, value.clone());
             }
         }
     }
     Ok(None)
+}
+
+/// Adds the auth service's cookies to a response. The upstream's own come last, so that a logout wins over a renewal.
+pub(super) fn add_cookies(response: &mut HeaderMap, mut cookies: Vec<HeaderValue>) {
+    if cookies.is_empty() {
+        return;
+    }
+    cookies.extend(response.get_all(SET_COOKIE).iter().cloned());
+    response.remove(SET_COOKIE);
+    for cookie in cookies {
+        response.append(SET_COOKIE, cookie);
+    }
+    // The upstream does not know that its response now holds a session, which a CDN must not store.
+    let mut directives: Vec<Vec<u8>> =
+        headers::tokens(response, &CACHE_CONTROL).map(<[u8]>::to_ascii_lowercase).collect();
+    directives.retain(|directive| directive != b"public" && !directive.starts_with(b"s-maxage"));
+    directives.push(b"private".to_vec());
+    headers::set(response, CACHE_CONTROL, directives.join(&b", "[..]));
+    headers::remove_where(response, |name| name.ends_with("cdn-cache-control") || name == "surrogate-control");
 }

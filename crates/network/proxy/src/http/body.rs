@@ -98,10 +98,9 @@ impl Body for RequestBody {
         if progress.is_too_large() {
             return Poll::Ready(Some(Err("request body too large".into())));
         }
-        // Some servers merge trailers into the headers, which would let a client forge those of the gateway.
-        let frame = frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers));
+        let is_trailers = matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
         // hyper stops polling as soon as it knows that no data is left.
-        if frame.is_none() || body.is_end_stream() || body.size_hint().exact() == Some(0) {
+        if frame.is_none() || is_trailers || body.is_end_stream() || body.size_hint().exact() == Some(0) {
             progress.is_complete.store(true, Relaxed);
         }
         Poll::Ready(frame)
@@ -193,6 +192,13 @@ impl Body for ResponseBody {
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());
         self.exchange.set_unread(polled.is_ready());
+        self.exchange.is_truncated = match &polled {
+            Poll::Ready(None) => false,
+            Poll::Ready(Some(Ok(frame))) => {
+                frame.is_data() && self.content.size_hint().exact() != Some(0) && !self.content.is_end_stream()
+            }
+            Poll::Ready(Some(Err(_))) | Poll::Pending => true,
+        };
         match ready!(polled) {
             Some(Ok(frame)) => {
                 self.exchange.bytes += length(&frame);

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::HeaderMap;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HeaderName, HeaderValue, TE, TRANSFER_ENCODING};
+use hyper::{HeaderMap, Request, Version};
 use icefield_spec::IpRange;
 
 pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -90,8 +90,15 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     remove_where(headers, |name| {
         matches!(
             name,
-            "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "expect" | "http2-settings"
-        ) || name.starts_with("proxy-")
+            "connection"
+                | "keep-alive"
+                | "te"
+                | "transfer-encoding"
+                | "upgrade"
+                | "expect"
+                | "http2-settings"
+                | "proxy-connection"
+        )
     });
 }
 
@@ -111,6 +118,8 @@ pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: HeaderValue
     remove_where(headers, |name| {
         name == "forwarded"
             || name == "proxy"
+            || name.starts_with("proxy-")
+            || name == "icefield-affinity"
             || same_name(name, "x-real-ip")
             || name.get(..12).is_some_and(|start| same_name(start, "x-forwarded-"))
     });
@@ -149,16 +158,21 @@ pub(super) fn change(headers: &mut HeaderMap, changes: &[(HeaderName, HeaderValu
     }
 }
 
-/// True if the headers request or accept a WebSocket upgrade. Other upgrades are not allowed: with h2c, a client could smuggle requests
-/// past the route rules.
-pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
-    has_token(headers, &UPGRADE, "websocket") && has_token(headers, &CONNECTION, "upgrade")
+/// True if the header `name` has a scheme that authenticates the whole connection, as NTLM and Negotiate do (RFC 4559, section 6).
+pub(super) fn has_connection_auth(headers: &HeaderMap, name: &HeaderName) -> bool {
+    headers.get_all(name).iter().any(|value| {
+        let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        ["ntlm", "negotiate", "kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name.as_bytes()))
+    })
 }
 
-/// Adds the headers for [`is_websocket`].
-pub(super) fn mark_websocket(headers: &mut HeaderMap) {
-    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+/// True if a request is a gRPC call. gRPC-Web is ordinary HTTP.
+pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
+    if request.version() != Version::HTTP_2 {
+        return false;
+    }
+    let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
+    matches!(suffix, Some([] | [b'+' | b';', ..]))
 }
 
 #[cfg(test)]

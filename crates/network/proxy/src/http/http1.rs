@@ -7,30 +7,36 @@
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::body::{Body as _, Incoming, SizeHint};
 use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING, WWW_AUTHENTICATE,
+};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::body::{Polled, RequestBody};
-use super::connection::MAX_HEAD_BYTES;
-use super::headers::{has_unknown_coding, tokens};
+use super::connection::{MAX_HEAD_BYTES, MAX_SERVICE_HEADERS};
+use super::headers::{has_connection_auth, has_unknown_coding, tokens};
 use super::pool::{SendError, take_copy};
 use crate::read_to_end::ReadToEnd;
 
 /// The time that hyper gets to flush and shut down an abandoned connection. It would wait forever for a replica that does not read.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
+static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+
 /// A connection, and the body of its current response.
 pub(super) struct Http1Connection {
     sender: SendRequest<RequestBody>,
     response: ResponseState,
     is_reusable: bool,
+    /// The idle timeout that the replica has announced.
+    keep_alive: Option<Duration>,
     /// Starts the [`SHUTDOWN_TIMEOUT`].
     abandon: Option<oneshot::Sender<()>>,
 }
@@ -46,7 +52,10 @@ impl Http1Connection {
     /// Spawns the task that drives a connection over `stream`.
     pub(super) async fn new(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> hyper::Result<Self> {
         let stream = TokioIo::new(ReadToEnd::new(stream));
-        let (sender, connection) = Builder::new().max_buf_size(MAX_HEAD_BYTES).handshake(stream).await?;
+        let mut builder = Builder::new();
+        builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_SERVICE_HEADERS);
+        builder.preserve_header_case(true).title_case_headers(true).allow_obsolete_multiline_headers_in_responses(true);
+        let (sender, connection) = builder.handshake(stream).await?;
         let (abandon, abandoned) = oneshot::channel();
         tokio::spawn(async move {
             // Errors reach the caller through the response or its body.
@@ -56,7 +65,13 @@ impl Http1Connection {
                 Ok(()) = abandoned => drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, connection).await),
             }
         });
-        Ok(Self { sender, response: ResponseState::Missing, is_reusable: false, abandon: Some(abandon) })
+        Ok(Self {
+            sender,
+            response: ResponseState::Missing,
+            is_reusable: false,
+            keep_alive: None,
+            abandon: Some(abandon),
+        })
     }
 
     /// Sends a request, taking its body, and returns the head of the response. [`Self::poll_frame`] returns the rest.
@@ -84,7 +99,8 @@ impl Http1Connection {
         if is_early_upgrade || !has_valid_framing(&response) {
             return Err(SendError::Failed);
         }
-        self.is_reusable = !is_early && !is_last && allows_reuse(request.method(), has_body, &response);
+        self.is_reusable = !is_early && !is_last && allows_reuse(request, has_body, &response);
+        self.keep_alive = keep_alive_timeout(response.headers());
         detach_values(response.headers_mut());
         Ok(response.map(|body| self.response = ResponseState::Streaming(body)))
     }
@@ -125,6 +141,11 @@ impl Http1Connection {
         self.sender.is_ready()
     }
 
+    /// True if the replica may be about to close the connection. A `POST` that crossed its FIN could not be retried.
+    pub(super) fn is_expiring(&self, idle_since: Instant) -> bool {
+        self.keep_alive.is_some_and(|timeout| idle_since.elapsed() >= timeout / 4 * 3)
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
@@ -147,9 +168,9 @@ pub(super) fn close_after(request: &mut Request<RequestBody>) {
 }
 
 /// True if the connection is safe to reuse for another client once both messages are complete.
-fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) -> bool {
+fn allows_reuse(request: &Request<RequestBody>, has_body: bool, response: &Response<Incoming>) -> bool {
     // Many servers send a body in response to HEAD. If it arrived late, it would be parsed as the next response.
-    if method == Method::HEAD {
+    if request.method() == Method::HEAD && !is_login_step(request, response) {
         return false;
     }
     // The same goes for a body that is announced although the status forbids one.
@@ -158,7 +179,7 @@ fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) 
         return false;
     }
     // Some leave a body unread if they do not accept it, and then parse it as the start of the next request.
-    if has_body && !response.status().is_success() {
+    if has_body && !response.status().is_success() && !is_login_step(request, response) {
         return false;
     }
     // RFC 9112, 6.3: a message with both lengths may be an attempt at response splitting.
@@ -166,6 +187,16 @@ fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) 
         return false;
     }
     response.version() == Version::HTTP_11 && !response.status().is_informational()
+}
+
+/// True in the middle of an NTLM or Negotiate login, which must continue on this connection. No other client will get it.
+fn is_login_step(request: &Request<RequestBody>, response: &Response<Incoming>) -> bool {
+    has_connection_auth(request.headers(), &AUTHORIZATION) && has_connection_auth(response.headers(), &WWW_AUTHENTICATE)
+}
+
+fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let seconds = tokens(headers, &KEEP_ALIVE).find_map(|parameter| parameter.strip_prefix(b"timeout="))?;
+    parse_length(seconds).map(Duration::from_secs)
 }
 
 fn announces_body(headers: &HeaderMap) -> bool {

@@ -19,11 +19,17 @@ pub(super) struct IncomingBody {
     is_http2: bool,
     /// True if the remainder is drained when the body is dropped.
     lingers: bool,
+    drops_trailers: bool,
 }
 
 impl IncomingBody {
     pub(super) fn new(body: Incoming, version: Version) -> Self {
-        Self { body: Some(body), is_http2: version == Version::HTTP_2, lingers: false }
+        Self { body: Some(body), is_http2: version == Version::HTTP_2, lingers: false, drops_trailers: false }
+    }
+
+    /// Ends the body before its trailers. Some servers merge them into the headers, which would let a client forge those of the gateway.
+    pub(super) const fn drop_trailers(&mut self) {
+        self.drops_trailers = true;
     }
 
     /// Keeps the HTTP/2 stream open for [`LINGER_TIMEOUT`] after the body is dropped. Otherwise a reset immediately follows the response,
@@ -42,6 +48,7 @@ impl Body for IncomingBody {
         Poll::Ready(match ready!(Pin::new(body).poll_frame(context)) {
             // hyper treats a reset with `NO_ERROR` as the end of the stream, which would make a truncated body look complete.
             None if self.is_http2 && !self.is_end_stream() => Some(Err("the peer reset the HTTP/2 stream".into())),
+            Some(Ok(frame)) if self.drops_trailers && frame.is_trailers() => None,
             frame => frame.map(|frame| Ok(frame?)),
         })
     }

@@ -11,6 +11,7 @@ use super::connection::{Connection, Role};
 use super::http1::close_after;
 use super::incoming::IncomingBody;
 use super::rejection::Rejection;
+use super::upgrade::Upgrade;
 use super::upstream::{self, FAILURE_HEADER, Upstream};
 use super::{headers, target};
 use crate::mesh::CONFIG_LAG_TIMEOUT;
@@ -52,7 +53,7 @@ pub(super) async fn respond(
     let balancer = balancer.cloned().unwrap_or_default();
     // A slow request must not keep an old table in memory.
     drop(table);
-    let websocket = upstream::websocket(&mut request);
+    let upgrade = Upgrade::take(&mut request);
     let is_last =
         !request.body().is_end_stream() && request.headers().get(CONNECTION).is_some_and(|value| value == "close");
     let mut request = rewrite(*request, caller.is_some())?;
@@ -61,7 +62,7 @@ pub(super) async fn respond(
         close_after(&mut request);
     }
     let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
-    match upstream.forward(connection, request, websocket).await {
+    match upstream.forward(connection, request, upgrade).await {
         // The caller's proxy decides if another replica gets the request.
         Err(rejection @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
             // A replica that accepts connections is reachable, even if it does not speak the caller's protocol.

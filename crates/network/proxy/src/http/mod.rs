@@ -8,23 +8,29 @@
 
 mod auth;
 mod body;
+mod client_stream;
 mod compress;
 mod connection;
 mod deadline;
+mod escape;
 pub mod fuzz;
 mod headers;
 mod http1;
+mod http2;
 mod incoming;
 mod linger;
 mod mesh;
 mod pool;
 mod rejection;
 mod request;
+mod sticky;
 mod target;
+mod upgrade;
 mod upstream;
 
 pub(crate) use auth::Users;
 pub(crate) use connection::{Role, serve_plain, serve_tls, serve_tunnel};
 pub(crate) use pool::Pool;
+pub(crate) use sticky::cookie_name;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, SizeHint};
-use hyper::client::conn::{TrySendError, http2};
+use hyper::client::conn::TrySendError;
 use hyper::header::AUTHORIZATION;
 use hyper::{Request, Response, Version};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::ServiceName;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::BoxError;
 use super::body::{Polled, RequestBody};
-use super::connection::MAX_HEAD_BYTES;
+use super::headers::has_connection_auth;
 use super::http1::Http1Connection;
+use super::http2::{Http2Connection, StreamPermit};
 use super::incoming::IncomingBody;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
@@ -46,14 +46,6 @@ impl ClientId {
     }
 }
 
-/// True if a request authenticates its whole connection, as NTLM and Negotiate do (RFC 4559, section 6).
-fn authenticates_connection(request: &Request<RequestBody>) -> bool {
-    request.headers().get_all(AUTHORIZATION).iter().any(|value| {
-        let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        ["ntlm", "negotiate", "kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name.as_bytes()))
-    })
-}
-
 /// A connection to a replica.
 struct PooledConnection<Sender> {
     sender: Sender,
@@ -75,8 +67,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub(crate) struct Pool {
     /// Idle HTTP/1.1 connections with their last-used times, most recent last.
     http1: Mutex<Vec<(Http1, Instant)>>,
-    /// The connections for HTTP/2. All requests of an owner share one.
-    http2: Mutex<Vec<PooledConnection<http2::SendRequest<RequestBody>>>>,
+    /// The connections for HTTP/2. The requests of an owner fill one before the next is opened.
+    http2: Mutex<Vec<PooledConnection<Http2Connection>>>,
     /// Held while an HTTP/2 connection is being opened.
     opening: tokio::sync::Mutex<()>,
 }
@@ -97,7 +89,10 @@ enum Source {
     #[default]
     None,
     Http1(Http1),
-    Http2(IncomingBody),
+    Http2 {
+        body: IncomingBody,
+        _permit: StreamPermit,
+    },
 }
 
 /// The reason why a request got no response.
@@ -142,16 +137,18 @@ impl Pool {
     fn take_http1(&self, owner: Option<&ServiceName>, client: ClientId) -> Option<Http1> {
         let mut idle = self.http1.lock();
         let newest = |client| {
-            idle.iter()
-                .rposition(|(open, _)| open.client == client && open.owner.as_ref() == owner && open.sender.is_ready())
+            idle.iter().rposition(|(open, used)| {
+                let is_own = open.client == client && open.owner.as_ref() == owner;
+                is_own && open.sender.is_ready() && !open.sender.is_expiring(*used)
+            })
         };
         let at = newest(Some(client)).or_else(|| newest(None))?;
         Some(idle.remove(at).0)
     }
 
-    fn share_http2(&self, owner: Option<&ServiceName>) -> Option<http2::SendRequest<RequestBody>> {
-        let all = self.http2.lock();
-        all.iter().find(|open| open.owner.as_ref() == owner && !open.sender.is_closed()).map(|open| open.sender.clone())
+    fn share_http2(&self, owner: Option<&ServiceName>) -> Option<StreamPermit> {
+        let mut all = self.http2.lock();
+        all.iter_mut().filter(|open| open.owner.as_ref() == owner).find_map(|open| open.sender.reserve())
     }
 }
 
@@ -186,16 +183,17 @@ impl Lease {
         let owner = caller.map(|caller| &caller.name);
         // Opening needs much more memory than sending, so its future is not part of each request's.
         if request.version() == Version::HTTP_2 {
-            let mut sender = match replica.pool.share_http2(owner) {
-                Some(sender) => sender,
+            let mut permit = match replica.pool.share_http2(owner) {
+                Some(permit) => permit,
                 None => Box::pin(open_http2(replica, caller)).await?,
             };
-            let sent = sender.try_send_request(take_copy(request)).await;
-            let response = sent.map_err(|error| SendError::restore_body(request, error))?;
-            return Ok(response.map(|body| self.source = Source::Http2(IncomingBody::new(body, Version::HTTP_2))));
+            let sent = permit.sender.try_send_request(take_copy(request)).await;
+            let (head, body) = sent.map_err(|error| SendError::restore_body(request, error))?.into_parts();
+            self.source = Source::Http2 { body: IncomingBody::new(body, Version::HTTP_2), _permit: permit };
+            return Ok(Response::from_parts(head, ()));
         }
         let client = request.extensions().get().copied().unwrap_or_else(ClientId::next);
-        let authenticated = authenticates_connection(request).then_some(client);
+        let authenticated = has_connection_auth(request.headers(), &AUTHORIZATION).then_some(client);
         while !self.is_retry
             && let Some(mut open) = replica.pool.take_http1(owner, client)
         {
@@ -225,6 +223,8 @@ pub(super) fn take_copy(request: &mut Request<RequestBody>) -> Request<RequestBo
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
+    // hyper keeps the spelling of the header names here.
+    *copy.extensions_mut() = request.extensions().clone();
     copy
 }
 
@@ -245,33 +245,21 @@ async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http
     }))
 }
 
-async fn open_http2(
-    replica: &Replica,
-    caller: Option<&Identity>,
-) -> Result<http2::SendRequest<RequestBody>, NotConnected> {
+async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<StreamPermit, NotConnected> {
     let owner = caller.map(|caller| &caller.name);
     let was_ejected = replica.is_ejected();
     let _opening_guard = replica.pool.opening.lock().await;
-    if let Some(sender) = replica.pool.share_http2(owner) {
-        return Ok(sender);
+    if let Some(permit) = replica.pool.share_http2(owner) {
+        return Ok(permit);
     } else if replica.is_ejected() && !was_ejected {
         // The previous request has just failed to connect. Fail fast, or each queued request would wait for its own timeout.
         return Err(NotConnected::Unreachable);
     }
-    let stream = TokioIo::new(connect(replica, caller).await?);
-    // A client that does not read holds only its own stream's window, so the connection's must never be the limit.
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder.initial_stream_window_size(256 << 10).initial_connection_window_size(i32::MAX.unsigned_abs());
-    let opened = builder.max_header_list_size(MAX_HEAD_BYTES as u32).handshake(stream).await;
-    let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
-    tokio::spawn(connection);
-    replica.pool.http2.lock().push(PooledConnection {
-        sender: sender.clone(),
-        owner: owner.cloned(),
-        client: None,
-        since: Instant::now(),
-    });
-    Ok(sender)
+    let mut sender = Http2Connection::new(connect(replica, caller).await?).await.ok_or(NotConnected::Unreachable)?;
+    let permit = sender.reserve().ok_or(NotConnected::Unreachable)?;
+    let opened = PooledConnection { sender, owner: owner.cloned(), client: None, since: Instant::now() };
+    replica.pool.http2.lock().push(opened);
+    Ok(permit)
 }
 
 impl Body for Lease {
@@ -282,7 +270,7 @@ impl Body for Lease {
         match &mut self.source {
             Source::None => Poll::Ready(None),
             Source::Http1(open) => open.sender.poll_frame(context),
-            Source::Http2(body) => Pin::new(body).poll_frame(context),
+            Source::Http2 { body, .. } => Pin::new(body).poll_frame(context),
         }
     }
 
@@ -290,7 +278,7 @@ impl Body for Lease {
         match &self.source {
             Source::None => true,
             Source::Http1(open) => open.sender.is_end_stream(),
-            Source::Http2(body) => body.is_end_stream(),
+            Source::Http2 { body, .. } => body.is_end_stream(),
         }
     }
 
@@ -298,7 +286,7 @@ impl Body for Lease {
         match &self.source {
             Source::None => SizeHint::with_exact(0),
             Source::Http1(open) => open.sender.size_hint(),
-            Source::Http2(body) => body.size_hint(),
+            Source::Http2 { body, .. } => body.size_hint(),
         }
     }
 }

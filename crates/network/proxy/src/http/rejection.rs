@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
 
 use super::body::Content;
 use super::headers::set;
+
+/// Tells the proxy's errors from the application's (RFC 9209).
+const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 
 /// The reason why a request gets no upstream response. Untrusted clients see the message, so it reveals no cluster internals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +40,18 @@ pub(super) enum Rejection {
 }
 
 impl Rejection {
+    /// Returns the error type for [`PROXY_STATUS`].
+    const fn error_type(self) -> &'static str {
+        match self {
+            Self::Malformed | Self::TooLarge | Self::RateLimited(_) => "http_request_error",
+            Self::Unauthorized | Self::Forbidden | Self::Denied | Self::UnknownCaller => "http_request_denied",
+            Self::NoRoute => "destination_not_found",
+            Self::BadResponse => "http_protocol_error",
+            Self::Unreachable => "destination_unavailable",
+            Self::Timeout => "http_response_timeout",
+        }
+    }
+
     pub(super) fn into_response(self) -> Response<Content> {
         let status = match self {
             Self::Malformed => 400,
@@ -50,11 +65,13 @@ impl Rejection {
             Self::Timeout => 504,
         };
         let mut response = page(status, format!("{self}\n"));
+        set(response.headers_mut(), PROXY_STATUS, format!("icefield; error={}", self.error_type()));
         match self {
             Self::Unauthorized => {
                 set(response.headers_mut(), WWW_AUTHENTICATE, "Basic realm=\"Login\", charset=\"UTF-8\"")
             }
             Self::RateLimited(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
+            // RFC 9209. A push tells this response from an application's own 404 by it.
             _ => {}
         }
         response
@@ -77,5 +94,16 @@ pub(super) fn page(status: u16, text: String) -> Response<Content> {
 pub(super) fn redirect(status: u16, url: String) -> Response<Content> {
     let mut response = page(status, String::new());
     set(response.headers_mut(), LOCATION, url);
+    response
+}
+
+/// Returns a gRPC response with the status `DEADLINE_EXCEEDED`. Clients would read 504 as `UNAVAILABLE`, and retry.
+pub(super) fn grpc_deadline_exceeded() -> Response<Content> {
+    let mut response = Response::new(Content::Fixed(bytes::Bytes::new()));
+    for (name, value) in
+        [("content-type", "application/grpc"), ("grpc-status", "4"), ("grpc-message", "upstream timed out")]
+    {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
     response
 }

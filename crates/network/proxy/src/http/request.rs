@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use hyper::body::Body as _;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
@@ -17,11 +17,12 @@ use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
 use super::http1::close_after;
 use super::incoming::IncomingBody;
-use super::rejection::{Rejection, page, redirect};
+use super::rejection::{Rejection, grpc_deadline_exceeded, page, redirect};
+use super::upgrade::Upgrade;
 use super::upstream::{self, Upstream};
-use super::{auth, compress, deadline, mesh, target};
+use super::{auth, compress, deadline, mesh, sticky, target};
 use crate::limits::Slot;
-use crate::table::{Rule, Table};
+use crate::table::{Auth, Rule, Table};
 
 /// The path prefix of ACME HTTP-01 challenges (RFC 8555, 8.3).
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
@@ -41,6 +42,8 @@ pub(super) struct Exchange {
     replica: Option<SocketAddr>,
     /// The number of response body bytes sent so far.
     pub(super) bytes: u64,
+    /// True if the response body has started, but not ended.
+    pub(super) is_truncated: bool,
     is_waiting: bool,
     is_unread: bool,
     /// The concurrency slot of an HTTP/2 request.
@@ -50,11 +53,16 @@ pub(super) struct Exchange {
 /// Handles a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
-    request: Box<Request<IncomingBody>>,
+    mut request: Box<Request<IncomingBody>>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let table = connection.proxy.table();
     let version = request.version();
     let is_head = request.method() == Method::HEAD;
+    let is_grpc = headers::is_grpc(&*request);
+    // Health checks often omit the host, which HTTP/1.0 allows. The upstream request is HTTP/1.1, and needs one.
+    if version == Version::HTTP_10 {
+        request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("localhost"));
+    }
     let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
     let mut response = exchange.respond(table, request).await.unwrap_or_else(Rejection::into_response);
@@ -62,9 +70,11 @@ pub(super) async fn handle(
     exchange.set_unread(true);
     exchange.status = Some(response.status());
     correct_length(&mut response, is_head);
-    // The upstream's HTTP version and reason phrase are not forwarded.
+    if is_grpc && response.status() == StatusCode::GATEWAY_TIMEOUT && matches!(response.body(), Content::Fixed(_)) {
+        response = grpc_deadline_exceeded();
+    }
+    // The upstream's HTTP version is not forwarded.
     *response.version_mut() = Version::HTTP_11;
-    response.extensions_mut().clear();
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -103,6 +113,7 @@ impl Exchange {
             status: None,
             replica: None,
             bytes: 0,
+            is_truncated: false,
             is_waiting: false,
             is_unread: false,
             stream: None,
@@ -168,6 +179,10 @@ impl Exchange {
         {
             return Ok(page(200, respond.clone()));
         }
+        // This asks about the server itself (RFC 9110, 9.3.7), as some health checks do.
+        if path == "*" && request.method() == Method::OPTIONS {
+            return Ok(page(200, String::new()));
+        }
         let lenient = target::normalized_path(path).ok_or(Rejection::Malformed)?;
         let rule = Arc::clone(table.find(&host, path).ok_or(Rejection::NoRoute)?);
         if lenient != path && !table.find(&host, &lenient).is_some_and(|other| Arc::ptr_eq(other, &rule)) {
@@ -185,8 +200,9 @@ impl Exchange {
         drop(table);
         let accepts_gzip =
             rule.route.compress && request.method() != Method::HEAD && compress::accepts_gzip(request.headers());
+        let mut cookies = Vec::new();
         let respond = match admitted {
-            Ok(()) => self.dispatch(&rule, request).await,
+            Ok(()) => self.dispatch(&rule, request, &mut cookies).await,
             Err(rejection) => Err(rejection),
         };
         let is_unreachable = matches!(respond, Err(Rejection::Unreachable));
@@ -198,6 +214,7 @@ impl Exchange {
         let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
         rule.counters.iter().for_each(|counter| counter.count(status));
         headers::change(response.headers_mut(), &rule.response_headers);
+        auth::add_cookies(response.headers_mut(), cookies);
         Ok(if rule.route.compress { compress::compress(response, accepts_gzip) } else { response })
     }
 
@@ -210,25 +227,30 @@ impl Exchange {
         if let Some(limit) = rule.route.rate_limit {
             table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::RateLimited)?;
         }
+        let is_full = |balancer| self.connection.proxy.exceeds_share(table, balancer);
+        if is_full(&rule.balancer) || matches!(&rule.auth, Some(Auth::Forward { balancer, .. }) if is_full(balancer)) {
+            return Err(Rejection::Unreachable);
+        }
         match rule.route.max_body {
             Some(max_size) if request.body().size_hint().lower() > max_size.get() => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
     }
 
-    /// Authenticates the request, and dispatches it to the route's target.
+    /// Authenticates the request, and dispatches it to the route's target. Adds the auth service's cookies to `cookies`.
     async fn dispatch(
         &mut self,
         rule: &Rule,
         mut request: Box<Request<IncomingBody>>,
+        cookies: &mut Vec<HeaderValue>,
     ) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
-        let websocket = upstream::websocket(&mut request);
+        let upgrade = Upgrade::take(&mut request);
         let host = self.authority.as_ref().and_then(|authority| authority.as_str().parse().ok());
         headers::forward(request.headers_mut(), self.client, host.ok_or(Rejection::Malformed)?);
         if let Some(auth) = &rule.auth
-            && let Some(mut refused) = Box::pin(auth::check(auth, &mut request, timeout)).await?
+            && let Some(mut refused) = Box::pin(auth::check(auth, &mut request, timeout, cookies)).await?
         {
             headers::remove_hop_by_hop(refused.headers_mut());
             return Ok(refused);
@@ -236,12 +258,19 @@ impl Exchange {
         if let Some(own) = direct_response(route, request.uri())? {
             return Ok(own);
         }
-        let mut request = rewrite(rule, *request, websocket.is_some())?;
+        let session = sticky::begin(rule, self.client, request.headers_mut());
+        let is_grpc = headers::is_grpc(&*request);
+        let mut request = rewrite(rule, *request, upgrade.is_none() && (route.http2 || is_grpc))?;
         if rule.backend_requires_auth && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
             close_after(&mut request);
         }
-        let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };
-        let response = upstream.forward(&self.connection, request, websocket).await?;
+        // A gRPC stream may send its headers with its first message, hours later. Calls bring their own deadlines.
+        let timeout = if is_grpc && route.timeout.is_none() { None } else { Some(timeout) };
+        let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout };
+        let mut response = upstream.forward(&self.connection, request, upgrade).await?;
+        if let Some(session) = &session {
+            sticky::finish(rule, self.client, session, response.headers_mut());
+        }
         if let Content::Replica(lease) = response.body() {
             self.replica = Some(lease.load.0.address);
         }
@@ -266,7 +295,7 @@ fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>
 fn rewrite(
     rule: &Rule,
     request: Request<IncomingBody>,
-    is_websocket: bool,
+    is_http2: bool,
 ) -> Result<Box<Request<RequestBody>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
@@ -278,11 +307,8 @@ fn rewrite(
     if let Some(timeout) = route.timeout {
         deadline::limit(&mut head.headers, timeout.duration());
     }
-    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-    let is_grpc =
-        head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
     let body = RequestBody::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
-    upstream::build_request(head, target, body, !is_websocket && (route.http2 || is_grpc))
+    upstream::build_request(head, target, body, is_http2)
 }
 
 impl Drop for Exchange {
@@ -310,9 +336,10 @@ impl Drop for Exchange {
         let bytes = self.bytes;
         let time = self.start.elapsed().as_secs_f64() * 1e3;
         let to: &dyn std::fmt::Display = self.replica.as_ref().map_or(&"-", |address| address);
+        let truncated = if self.is_truncated { " truncated=true" } else { "" };
         self.connection.proxy.log.add(format_args!(
             "client={client} method={method} host={host} path={path:?} protocol={version:?} status={status} bytes={bytes} \
-             ms={time:.1} to={to}"
+             ms={time:.1} to={to}{truncated}"
         ));
     }
 }

@@ -12,10 +12,11 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::MeshTable;
-use super::tunnel::{CONNECTED, DENIED, HANDSHAKE_TIMEOUT, UNREACHABLE, allow_backpressure, relay};
+use super::tunnel::{CONNECTED, DENIED, HANDSHAKE_TIMEOUT, UNREACHABLE, relay};
 use crate::balancer::Balancer;
 use crate::http;
 use crate::limits::Slot;
+use crate::listener::allow_backpressure;
 use crate::table::Table;
 use crate::worker::Proxy;
 
@@ -29,7 +30,6 @@ pub(crate) struct InboundCall {
 
 /// Serves a connection from the proxy of a node, which may be this one.
 pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unknown_caller: Slot) {
-    allow_backpressure(&socket);
     let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else {
         return;
     };

@@ -8,11 +8,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::traffic::CountedSocket;
-use super::tunnel::{allow_backpressure, relay, reset};
+use super::tunnel::{relay, reset};
 use super::{CONFIG_LAG_TIMEOUT, Identity, MeshTable, NotConnected, caller, open_tunnel};
 use crate::balancer::MAX_ATTEMPTS;
 use crate::http::{self, Role};
 use crate::limits::Slot;
+use crate::listener::allow_backpressure;
 use crate::replica::Load;
 use crate::table::Table;
 use crate::worker::Proxy;

@@ -81,8 +81,3 @@ pub(super) async fn relay(
 pub(super) fn reset(socket: &TcpStream) {
     let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }
-
-/// Lets the peer stop reading indefinitely, as it could without the mesh.
-pub(super) fn allow_backpressure(socket: &TcpStream) {
-    let _ = sockopt::set_tcp_user_timeout(socket, 0);
-}

@@ -56,6 +56,8 @@ pub(crate) enum AgentEvent {
     NatChanged(bool),
     /// The mesh state has changed.
     MeshChanged(MeshState),
+    /// The on-demand services with recent requests have changed.
+    DemandChanged(Vec<icefield_spec::ServiceName>),
     /// A log sink worker has reported its delivery status.
     LogSinkReported(SinkReport),
 }
@@ -83,6 +85,7 @@ impl AgentLoop {
             AgentEvent::NetworkChanged(status) => self.on_network_changed(status),
             AgentEvent::NatChanged(behind_nat) => self.network.link.behind_nat = behind_nat,
             AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
+            AgentEvent::DemandChanged(services) => self.demand = services,
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
             AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),

@@ -6,7 +6,7 @@ use crate::log_sinks::NodeContext;
 use crate::{AgentConfig, ServiceUsers};
 
 /// The UID of `nobody`.
-const NOBODY: u32 = 65_534;
+pub(super) const NOBODY: u32 = 65_534;
 
 /// Builds the node context for log sinks.
 pub(super) fn context(config: &AgentConfig) -> NodeContext {

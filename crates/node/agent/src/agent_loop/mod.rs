@@ -3,6 +3,7 @@
 mod event;
 mod files;
 mod firewall;
+mod floating_ips;
 mod foreign_ports;
 mod log_sinks;
 mod memory;
@@ -31,13 +32,14 @@ use icefield_runtime::data::private;
 use icefield_runtime::driver::shut_down_drivers;
 use icefield_runtime::freeze::thaw_abandoned;
 use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
-use icefield_spec::Timestamp;
+use icefield_spec::{ServiceName, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::event::AgentEvent;
 use self::event::HealthCheckEvent;
 use self::firewall::NodeFirewall;
+use self::floating_ips::FloatingIps;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{OomChecks, watch_memory};
 use self::mesh::NodeMesh;
@@ -89,8 +91,11 @@ pub(crate) struct AgentLoop {
     log_sinks: LogSinks,
     system: NodeSystem,
     mesh: NodeMesh,
+    /// The on-demand services for which the gateways have recently had requests.
+    demand: Vec<ServiceName>,
     network: NetworkHandle,
     firewall: Option<NodeFirewall>,
+    floating_ips: FloatingIps,
     resolv_conf_problem: Option<String>,
     holds: VolumeHolds,
     teams: Teams,
@@ -151,8 +156,10 @@ impl AgentLoop {
             log_sinks: LogSinks::new(launcher.dirs.clone(), context, sender.clone()),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.dirs),
+            demand: Vec::new(),
             network: NetworkHandle::new(link, &launcher.drivers),
             firewall: config.host.firewall.then(NodeFirewall::default),
+            floating_ips: FloatingIps::default(),
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
             teams: Teams::default(),
@@ -264,6 +271,7 @@ impl AgentLoop {
             }
             self.update_files();
             self.update_sizes();
+            self.check_floating_ips();
             self.check_units();
             self.check_memory();
             self.archived_logs.check(unix_time(), self.now());
@@ -303,6 +311,7 @@ impl AgentLoop {
         let had_mesh = !self.mesh.published.borrow().is_empty();
         self.plan_mesh();
         self.plan_network();
+        self.sync_floating_ips();
         if let Some(node_config) = self.generation.node_config() {
             self.copies.sync(&node_config.fetches);
             self.backups.sync(&node_config.backups.tasks);
@@ -368,6 +377,7 @@ impl AgentLoop {
             self.sizes.next(),
             self.archived_logs.next(),
             self.volume_scans.next(),
+            self.floating_ips.next_sync,
             self.requirements.next_gc,
         ];
         times.into_iter().flatten().min()

@@ -5,6 +5,7 @@ use icefield_api::Line;
 use super::AgentLoop;
 use super::server_link::ServerLink;
 use crate::activation::ActivationInput;
+use crate::demand::DemandSource;
 use crate::servers::Report;
 
 impl AgentLoop {
@@ -26,9 +27,11 @@ impl AgentLoop {
         link.watch_services(
             self.requirements.endpoints.revisions().keys().chain(&self.network.status.services).cloned().collect(),
         );
+        link.watch_gateways(self.demand_sources());
         link.publish(Report {
             link: self.network.link.clone(),
             network_error: self.network.error().cloned().map(Line::from),
+            floating_ips: self.floating_ips.reports.clone(),
             generation: self.generation.number(),
             replicas,
             endpoints: self.requirements.endpoints.revisions().clone(),
@@ -38,11 +41,23 @@ impl AgentLoop {
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.recent_oom_kills(self.now()),
             archived_logs: self.archived_logs.replicas().to_vec(),
+            demand: self.demand.clone(),
             inventory: self.inventory(),
             backups: self.backups.report(),
             copies: self.copies.report(),
             log_sinks: self.log_sinks.failures(),
         });
+    }
+
+    /// Returns the running gateways that route to on-demand services.
+    fn demand_sources(&self) -> Vec<DemandSource> {
+        let Some(node_config) = self.generation.node_config() else { return Vec::new() };
+        let running = self.runs.iter().filter(|(_, run)| run.process.is_some());
+        let sources = running.filter_map(|(id, run)| {
+            let idle_timeouts = node_config.gateways.get(&id.service)?.on_demand.clone();
+            Some(DemandSource { run: run.spec.run, directory: run.dirs.work(), idle_timeouts })
+        });
+        sources.filter(|source| !source.idle_timeouts.is_empty()).collect()
     }
 
     /// Returns the desired system and the replica health for the NixOS activation controller.

@@ -22,6 +22,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::backups::{BackupContext, BackupTasks};
 use crate::closures::ClosureFetcher;
+use crate::demand::{DemandSource, watch_demand};
 use crate::discovery::Discovery;
 use crate::exchange::Exchange;
 use crate::host::{FirewallReconciler, block_metadata_service, maintain_nameserver_entry};
@@ -57,6 +58,7 @@ pub(super) struct ServerLink {
     server_list: watch::Sender<Option<Revision>>,
     /// The services whose endpoints the replicas use.
     used: watch::Sender<BTreeSet<ServiceName>>,
+    demand_sources: watch::Sender<Vec<DemandSource>>,
     /// Sends the last heartbeat.
     final_heartbeat: Heartbeats,
 }
@@ -75,6 +77,11 @@ impl ServerLink {
     /// Sets the services whose endpoints the replicas and the cluster network need.
     pub(super) fn watch_services(&self, services: BTreeSet<ServiceName>) {
         set(&self.used, services);
+    }
+
+    /// Sets the gateways whose requests wake services.
+    pub(super) fn watch_gateways(&self, sources: Vec<DemandSource>) {
+        set(&self.demand_sources, sources);
     }
 
     /// Publishes the agent's current generation number.
@@ -160,6 +167,7 @@ impl AgentLoop {
             trust: watch::Sender::new(None),
             server_list: watch::Sender::new(None),
             used: watch::Sender::default(),
+            demand_sources: watch::Sender::default(),
             final_heartbeat: self.heartbeats(&servers, &contact, api, cache_address),
         };
         self.system.start(self.activation_input(), Some(Arc::clone(&exchange)), contact.subscribe(), &mut link.tasks);
@@ -175,6 +183,7 @@ impl AgentLoop {
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
         link.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
+        link.spawn(watch_demand(link.demand_sources.subscribe(), events.clone()));
         link.spawn(servers.clone().track_leader());
         link.spawn(self.generation_watcher(&servers, &link).run(events.clone()));
         link.spawn(self.secret_fetcher(&servers).run(events.clone()));
@@ -232,11 +241,17 @@ impl AgentLoop {
 
         let serves_dns = dns.is_some();
         let mut local = self.network.local.subscribe();
+        let mut demand_sources = link.demand_sources.subscribe();
         let discover = discovery.run(servers.clone(), self.mesh.published.subscribe(), link.used.subscribe());
         link.spawn(async move {
-            if serves_dns || local.wait_for(Option::is_some).await.is_ok() {
-                discover.await;
+            if !serves_dns {
+                tokio::select! {
+                    () = local.wait_for(Option::is_some).map(drop) => {}
+                    // Held requests cannot wait for the next heartbeat to bring the endpoints.
+                    () = demand_sources.wait_for(|sources| !sources.is_empty()).map(drop) => {}
+                }
             }
+            discover.await;
         });
 
         if self.config.security.keyring().is_some() && !self.network.link.user_mode {

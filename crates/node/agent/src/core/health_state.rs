@@ -118,6 +118,8 @@ impl HealthState {
     /// The minimum and maximum probe interval until the first success. Within these bounds it is a tenth of the uptime, so a slow start
     /// costs few probes, and a fast one is detected quickly.
     const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+    /// The lower maximum for probes that start no process. Requests may be waiting for the replica.
+    const MAX_NETWORK_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
     fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
         Self {
@@ -237,6 +239,7 @@ impl HealthState {
             return interval;
         }
         let (shortest, longest) = Self::STARTUP_PROBE_INTERVAL;
+        let longest = if health.probe.port().is_some() { Self::MAX_NETWORK_PROBE_INTERVAL } else { longest };
         (self.age(now) / 10).clamp(shortest, longest).min(interval)
     }
 

@@ -6,7 +6,7 @@ use icefield_api::SecretValue;
 use icefield_plan::PlannedGateway;
 use icefield_runtime::StartError;
 use icefield_runtime::driver::DriverHost;
-use icefield_spec::{FileMode, Name, ProxyConfig, ServiceName};
+use icefield_spec::{Acme, FileMode, Name, ProxyConfig, ServiceName};
 use zeroize::Zeroizing;
 
 use super::RenderedFile;
@@ -20,11 +20,13 @@ pub(crate) fn proxy_config(
     directory: &Path,
 ) -> Result<RenderedFile, StartError> {
     let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
-    let issued = planned.gateway.acme(name).and_then(|(_, secret)| values.get(&secret));
+    let prefix = Acme::secret_prefix(name);
+    let issued = values.iter().filter(|(secret, _)| secret.as_str().starts_with(&prefix));
     let config = ProxyConfig {
         gateway: Arc::clone(&planned.gateway),
-        secrets: planned.gateway.secret_names().into_iter().filter_map(text).collect(),
-        issued: issued.and_then(|value| serde_json::from_slice(value.reveal()).ok()).unwrap_or_default(),
+        secrets: planned.gateway.proxy_secret_names().into_iter().filter_map(text).collect(),
+        issued: issued.filter_map(|(_, value)| serde_json::from_slice(value.reveal()).ok()).collect(),
+        on_demand: planned.on_demand.keys().cloned().collect(),
         zone,
         ..ProxyConfig::default()
     };

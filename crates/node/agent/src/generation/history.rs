@@ -31,7 +31,13 @@ impl GenerationHistory {
     /// Saves `generation`, and deletes the oldest ones beyond the limit. An error is only logged: the generation that the node
     /// applies is also stored elsewhere.
     pub(super) fn save(&mut self, generation: &Generation) {
-        self.closures.insert(generation.number, planned_closures(&generation.config));
+        let planned = planned_closures(&generation.config);
+        // Only a closure's last generation counts, or services that wake often would push out the files of those that sleep.
+        self.closures.retain(|_, past| {
+            past.retain(|path| !planned.contains(path));
+            !past.is_empty()
+        });
+        self.closures.insert(generation.number, planned);
         while self.closures.len() > MAX_GENERATIONS {
             self.closures.pop_first();
         }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use icefield_cache::public_config;
-use icefield_pki::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use icefield_pki::rustls::crypto::ring::default_provider;
-use icefield_pki::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, SignatureScheme};
+use icefield_pki::rustls::ClientConfig;
+use icefield_pki::rustls::pki_types::ServerName;
+use icefield_pki::unverified_config;
 use icefield_spec::CheckTls;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -31,7 +30,7 @@ pub(super) async fn connect_tls(
 ) -> Result<TlsStream<TcpStream>, CheckFailure> {
     let mut config = match tls {
         CheckTls::Verified => ClientConfig::clone(&*verified(authorities)?),
-        CheckTls::Unverified => unverified()?,
+        CheckTls::Unverified => unverified_config(),
     };
     config.alpn_protocols = vec![protocol.into()];
     let name = ServerName::try_from(without_port(host).to_owned())
@@ -59,13 +58,6 @@ pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFai
     Ok(config)
 }
 
-fn unverified() -> Result<ClientConfig, CheckFailure> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder =
-        builder.with_protocol_versions(DEFAULT_VERSIONS).map_err(|error| CheckFailure::Tls(error.to_string()))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification)).with_no_client_auth())
-}
-
 /// Returns a host without its port and without the brackets of an IPv6 address.
 fn without_port(host: &str) -> &str {
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -74,45 +66,6 @@ fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, _)) if !name.contains(':') => name,
         _ => host,
-    }
-}
-
-/// Accepts every certificate. The check only finds out whether the replica responds, and sends it no secrets.
-#[derive(Debug)]
-struct NoVerification;
-
-impl ServerCertVerifier for NoVerification {
-    fn verify_server_cert(
-        &self,
-        _leaf: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -22,6 +22,11 @@ impl SecretStore {
         named.into_iter().filter(|number| !self.values.contains_key(number)).collect()
     }
 
+    /// Returns a secret; `None` if it has not arrived yet, or is not text.
+    pub(crate) fn text(&self, version: SecretVersion) -> Option<&str> {
+        self.values.get(&version)?.text()
+    }
+
     /// Adds the secrets that a server has sent.
     pub(crate) fn add(&mut self, received: NodeSecrets) {
         self.values.extend(received.values);

@@ -239,6 +239,11 @@ impl DataDir {
         self.root.join("private")
     }
 
+    /// Returns the directory for the supervisors of floating IPs. Their configs have secrets.
+    pub fn floating_ips(&self) -> PathBuf {
+        self.private().join("floating_ips")
+    }
+
     pub fn replica_secrets_dir(&self, id: &ReplicaId) -> PathBuf {
         self.private().join(id.file_name())
     }

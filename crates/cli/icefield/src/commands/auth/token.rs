@@ -179,7 +179,7 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
 }
 
 /// Returns a new token, bound to the CA that issues certificates now, and the data that verifies it.
-async fn new_token(client: &Client) -> Result<(UserToken, TokenVerifier), CommandError> {
+pub(crate) async fn new_token(client: &Client) -> Result<(UserToken, TokenVerifier), CommandError> {
     let authority = client.trust().await?.signer;
     let token =
         UserToken::generate(authority).map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;

@@ -133,7 +133,7 @@ struct GatewayWatcher {
 impl GatewayWatcher {
     fn gateway(&self) -> Option<EnvoyGateway<'_>> {
         let service = self.spec.services.get(&self.name)?;
-        let gateway = service.gateway.as_deref()?;
+        let gateway = self.spec.gateway(&self.name)?;
         let ports = &service.unit.ports;
         Some(EnvoyGateway { gateway, ports, address: self.address, endpoints: &self.endpoints })
     }

@@ -7,7 +7,7 @@ use icefield_api::operations::GetReleases;
 use icefield_command::client::applied_spec;
 use icefield_command::rollout::RolloutScope;
 use icefield_command::{CommandError, Reporter as _};
-use icefield_gitops::{BuildSettings, Session, addresses, rollback};
+use icefield_gitops::{BuildSettings, Session, addresses, describe_route, rollback, routes_of};
 use icefield_spec::{ServiceName, StackName};
 
 use crate::commands::logs;
@@ -40,6 +40,9 @@ enum SshCommand {
 
 /// Runs a command, and returns the exit code.
 pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
+    if words.first().is_some_and(|program| program.starts_with("git-lfs-")) {
+        return Err(CommandError::new(icefield_gitops::NO_LFS_SERVER));
+    }
     let command = match SshCommandLine::try_parse_from(words) {
         Ok(line) => line.command,
         Err(error) => {
@@ -83,7 +86,9 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
             release.entry.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
         let mut head = format!("── {name}{commit} · {}{by}\n", render::time(release.entry.at, "%Y-%m-%d %H:%M:%S"));
         head.extend(release.variables.iter().map(|(name, value)| format!("{name}={value}\n")));
-        head.extend(addresses(&release.spec, &own).into_iter().map(|address| address + "\n"));
+        let routes = session.wait(routes_of(&session.client, name))?.routes;
+        head.extend(routes.iter().map(|route| describe_route(route).trim_start().to_owned() + "\n"));
+        head.extend(addresses(&release.spec, &own, &routes).into_iter().map(|address| address + "\n"));
         let blocks = [head, render::services(&own.services), render::jobs(&own.jobs), render::replicas(&own.services)];
         shown.insert(name, blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n"));
     }

@@ -77,6 +77,16 @@ impl ImportArgs {
     }
 }
 
+/// Imports the hosts of the flake in `directory` into the file `out`, with the default options.
+pub(super) fn hosts_of_flake(directory: &Path, out: &Path) -> Result<u8, CommandError> {
+    let command = crate::environment::ignore_empty_env_vars(ImportArgs::augment_args(clap::Command::new("import")));
+    let arguments = command
+        .try_get_matches_from([Path::new("import"), directory])
+        .and_then(|matches| <ImportArgs as clap::FromArgMatches>::from_arg_matches(&matches))
+        .map_err(|error| CommandError::caused_by("cannot import the flake", &error))?;
+    run(&ImportArgs { out: Some(out.to_owned()), ..arguments })
+}
+
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let out = arguments.out.as_deref();
     let given = Path::new(&arguments.flake);

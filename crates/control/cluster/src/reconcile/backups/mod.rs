@@ -10,9 +10,11 @@ mod slots;
 mod targets;
 mod tasks;
 
+use std::collections::BTreeSet;
+
 use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupSnapshot, BackupTaskState};
 use icefield_plan::{BackupAction, BackupTaskId};
-use icefield_spec::{Millis, Timestamp};
+use icefield_spec::{Millis, ServiceName, Timestamp};
 
 pub(super) use self::agenda::BackupAgenda;
 pub use self::restore_plan::plan_restore;
@@ -47,6 +49,18 @@ pub(super) fn due(state: &State, seen: &Observations, agenda: &mut BackupAgenda,
         return None;
     }
     Some(Command::Backup { at: now, step: BackupStep::Advance { seen: state.version, updates } })
+}
+
+/// Returns the services with a due, requested or running backup, or with a restore. Dumps need their replicas.
+pub(super) fn busy_services(state: &State, agenda: &BackupAgenda, now: Timestamp) -> BTreeSet<ServiceName> {
+    let waiting = agenda.due(now).chain(&state.backups.requests).filter(|(_, kind)| *kind == BackupKind::Backup);
+    let running = state.backups.tasks.values().filter(|task| task.kind() == Some(BackupKind::Backup));
+    let owners = waiting.map(|(subject, _)| &subject.owner).chain(running.map(|task| &task.subject.owner));
+    owners
+        .chain(state.backups.restores.keys())
+        .filter(|owner| !owner.shared)
+        .map(|owner| owner.service.clone())
+        .collect()
 }
 
 /// Returns the result of a task; `None` while it runs.

@@ -144,6 +144,9 @@ fn check_volume(
         return if job_runs { Err(Obstacle::Busy("the job is running")) } else { Ok(()) };
     };
     if (policy.dump.is_some() || policy.replicated) && !seen.report(node.as_str(), &replica).is_some_and(is_healthy) {
+        if crate::reconcile::is_waking(state, seen, &replica) {
+            return Err(Obstacle::Busy("its service is waking"));
+        }
         return Err(Obstacle::Unready(format!("{replica} is not healthy")));
     }
     Ok(())

@@ -47,6 +47,10 @@ pub(super) fn due(
         }
         let Some(record) = state.services.get(name) else { continue };
         let Some(view) = RolloutView::new(state, seen, wanted, name, service, record, now) else { continue };
+        // The service is about to wake. Without a replica, its rollout would succeed untested.
+        if state.is_asleep(name) {
+            continue;
+        }
         examined += view.own.len();
         let service = name.clone();
         let seen = state.version;

@@ -68,11 +68,11 @@ impl Author {
 }
 
 impl crate::state::State {
-    /// Checks that `author` may access the backups of `owner`, whose service or environment may be gone.
+    /// Checks that `author` may access the volumes and backups of `owner`, whose service or environment may be gone.
     ///
     /// # Errors
     /// The owner is outside the author's namespaces.
-    pub fn check_backup_access(
+    pub fn check_volume_access(
         &self,
         owner: &icefield_api::VolumeOwner,
         author: &Author,

@@ -6,7 +6,7 @@ use icefield_api::StateVersion;
 use icefield_spec::{Spec, StackName};
 
 use crate::state::nodes::register;
-use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State};
+use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State, VolumeStep};
 
 impl State {
     /// Applies the command that produces `version`. It is deterministic, and a rejected command changes nothing. Requests are idempotent: a
@@ -97,7 +97,10 @@ impl State {
                 self.check_namespace_of(service, author)
             }
             Command::Backup { step, .. } => {
-                step.owners().into_iter().try_for_each(|owner| self.check_backup_access(owner, author))
+                step.owners().into_iter().try_for_each(|owner| self.check_volume_access(owner, author))
+            }
+            Command::Volume { step: VolumeStep::Remove(removal), .. } => {
+                self.check_volume_access(&removal.owner, author)
             }
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),

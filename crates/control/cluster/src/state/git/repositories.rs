@@ -16,6 +16,8 @@ use crate::state::{Command, Effect, GitRejection, State};
 const MAX_QUEUED_PUSHES: usize = 64;
 /// The maximum number of branches of a repository.
 const MAX_BRANCHES: usize = 1_000;
+/// The maximum number of tags of a repository.
+const MAX_TAGS: usize = 1_000;
 
 impl State {
     /// Executes a step of a push by the user `by`.
@@ -80,6 +82,15 @@ impl State {
                     return Err(GitRejection::Branches { limit: MAX_BRANCHES as u32 });
                 }
             }
+            (RepositoryStep::Tag { tag, to }, Some(0)) => {
+                match to {
+                    Some(object) => repository.tags.insert(tag, object),
+                    None => repository.tags.remove(&tag),
+                };
+                if repository.tags.len() > MAX_TAGS {
+                    return Err(GitRejection::Tags { limit: MAX_TAGS as u32 });
+                }
+            }
             _ => return Err(GitRejection::LockLost),
         }
         let after = Some(repository).filter(|repository| !is_abandoned(repository, at));
@@ -89,6 +100,19 @@ impl State {
         self.repositories.retain(|other, repository| *other != name && !is_abandoned(repository, at));
         self.repositories.extend(after.map(|repository| (name, Arc::new(repository))));
         Ok(Effect::Noted)
+    }
+
+    /// Returns the branch that the commit of `stack` is being pushed to, or was pushed to for an earlier release.
+    pub(in crate::state) fn pushed_branch(&self, stack: &Stack) -> Option<BranchName> {
+        let commit = stack.commit.as_ref()?;
+        let repository = self.repositories.get(&stack.name.repository)?;
+        if let Some(update) = &repository.pending_update
+            && update.environment == stack.name.branch
+            && update.to.as_ref() == Some(commit)
+        {
+            return Some(update.branch.clone());
+        }
+        self.releases.of(&stack.name).iter().find(|release| release.commit == stack.commit)?.branch.clone()
     }
 
     /// Returns true if a push in progress has applied its commit, or has removed its stack.

@@ -1,7 +1,7 @@
 //! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
 
 use icefield_plan::NodeConfig;
-use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
+use icefield_spec::{Acme, MeshTarget, Name, Route, Service, ServiceName, Spec};
 
 use crate::state::{SecretId, State};
 
@@ -11,13 +11,24 @@ impl State {
     pub(in crate::state) fn fill_gateway_secrets(&self, config: &mut NodeConfig) {
         for (name, planned) in &mut config.gateways {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
-            let issued = planned.gateway.acme(name).map(|(_, secret)| secret);
+            let issued = planned.gateway.acme().map(|_| self.secrets.with_prefix(&Acme::secret_prefix(name)));
+            let issued = issued.into_iter().flatten().map(|id| id.name.clone());
             let newest = |secret: Name| {
-                let id = SecretId { namespace: service?.namespace.clone(), name: secret };
+                let id = self.gateway_secret_id(service?, &secret);
                 let (number, _) = self.secrets.newest(&id)?;
-                Some((id.name, number))
+                Some((secret, number))
             };
             planned.secrets = planned.gateway.secret_names().into_iter().chain(issued).filter_map(newest).collect();
+        }
+    }
+
+    /// Returns the secret that a gateway calls `name`. Only those without a namespace know the aliases for the secrets of routes.
+    fn gateway_secret_id(&self, gateway: &Service, name: &Name) -> SecretId {
+        match self.spec.as_ref().and_then(|spec| spec.ingress.secrets.get(name)) {
+            Some(source) if gateway.namespace.is_none() => {
+                SecretId { namespace: Some(source.namespace.clone()), name: source.name.clone() }
+            }
+            _ => SecretId { namespace: gateway.namespace.clone(), name: name.clone() },
         }
     }
 
@@ -43,17 +54,20 @@ impl State {
         if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
     }
 
-    /// Returns the gateways that use a secret. Those that Envoy serves get no secrets from the cluster.
+    /// Returns the gateways that use a secret, and the services whose routes do. Envoy gets no secrets from the cluster.
     pub(in crate::state) fn gateways_with(&self, id: &SecretId) -> Vec<ServiceName> {
         let services = self.spec.iter().flat_map(|spec| &spec.services);
         let users = services.filter(|(name, service)| {
             let Some(gateway) = service.gateway.as_ref() else {
-                return false;
+                let mut secrets = service.routes.iter().flatten().filter_map(Route::secret);
+                return service.namespace == id.namespace && secrets.any(|secret| *secret == id.name);
             };
             if !service.daemon || service.namespace != id.namespace {
                 return false;
             }
-            gateway.secret_names().contains(&id.name) || gateway.acme(name).is_some_and(|(_, own)| own == id.name)
+            gateway.secret_names().contains(&id.name)
+                || gateway.dns_secrets().any(|secret| *secret == id.name)
+                || (gateway.acme().is_some() && id.name.as_str().starts_with(&Acme::secret_prefix(name)))
         });
         users.map(|(name, _)| name.clone()).collect()
     }

@@ -41,6 +41,7 @@ impl State {
         self.fill_volumes(&mut plan);
         self.fill_restarts(&mut plan);
         self.fill_sizes(&mut plan);
+        self.fill_vrrp_peers(&mut plan);
         self.fill_gateway_secrets(&mut plan);
         Some(plan)
     }

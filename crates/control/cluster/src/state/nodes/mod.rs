@@ -3,6 +3,7 @@
 pub(super) mod clocks;
 pub(super) mod conditions;
 pub(super) mod evacuation;
+mod floating_ips;
 pub(super) mod gateways;
 pub(super) mod generation;
 pub(super) mod lease;

@@ -86,6 +86,7 @@ impl State {
         let moving = self.moving_nodes();
         self.refresh_node_configs(moving.iter().chain([&node]));
         self.refresh_node_configs(&self.backup_clients());
+        self.refresh_node_configs(&self.vrrp_peers_of_node(&node));
         self.log(at, EventDetails::Node { node, event });
         Effect::Basis
     }

@@ -21,12 +21,13 @@ impl State {
             return Ok(Effect::Nothing);
         }
         let mut nodes: BTreeSet<Name> = BTreeSet::new();
-        let mut services: BTreeSet<ServiceName> = BTreeSet::new();
+        let services: BTreeSet<ServiceName> = changes.iter().map(|change| change.replica.service.clone()).collect();
+        // VRRP peers have each other's addresses, so the configs of the old and the new ones change.
+        nodes.extend(services.iter().flat_map(|service| self.vrrp_peers(service)));
         let mut events = EventBatch::new(at);
         let mut lost = Vec::new();
         for change in changes {
             events.add(EventDetails::from(&change));
-            services.insert(change.replica.service.clone());
             let Change { replica, kind, reason } = change;
             match kind {
                 ChangeKind::Place { to } => {
@@ -57,6 +58,7 @@ impl State {
         self.attach_volumes(version, &services, &mut events);
         self.update_rebalance(&mut events);
         self.reservations.claimed.clear();
+        nodes.extend(services.iter().flat_map(|service| self.vrrp_peers(service)));
         self.refresh_node_configs(&nodes);
         self.log_all(events);
         for (replica, reason) in lost {

@@ -34,6 +34,12 @@ pub enum GitRejection {
         /// The maximum number of branches per repository.
         limit: u32,
     },
+    /// The repository has reached the tag limit.
+    #[error("limit of {limit} tags per repository reached; delete some, or push with --no-follow-tags")]
+    Tags {
+        /// The maximum number of tags per repository.
+        limit: u32,
+    },
     /// The team has reached the stack quota.
     #[error("the team's quota of {limit} stacks is reached; delete a branch that is no longer needed")]
     Stacks {

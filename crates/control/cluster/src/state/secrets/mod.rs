@@ -89,6 +89,12 @@ impl Secrets {
         Some((*number, version))
     }
 
+    /// Returns the secrets without a namespace whose names begin with `prefix`.
+    pub fn with_prefix(&self, prefix: &str) -> Vec<&SecretId> {
+        let global = self.records.keys().take_while(|id| id.namespace.is_none());
+        global.filter(|id| id.name.as_str().starts_with(prefix)).collect()
+    }
+
     /// Returns the version with this number, and its secret.
     pub fn version(&self, number: SecretVersion) -> Option<(&SecretId, &Version)> {
         self.records.iter().find_map(|(id, record)| Some((id, record.versions.get(&number)?)))

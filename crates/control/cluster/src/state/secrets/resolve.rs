@@ -162,14 +162,18 @@ impl State {
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
     }
 
-    /// Returns the missing secrets of the gateways that `spec` adds or changes. One that was removed by force stops no other change.
+    /// Returns the missing secrets of the gateways and routes that `spec` adds or changes. One that was removed by force stops no other change.
     fn missing_of_gateways(&self, spec: &Spec) -> Vec<MissingSecret> {
         let mut missing = Vec::new();
         for (name, service) in &spec.services {
-            let Some(names) = service.gateway.as_ref().map(|gateway| gateway.secret_names()) else { continue };
-            let before = self.spec.as_ref().and_then(|spec| spec.services.get(name)?.gateway.as_ref());
-            let added = before.map_or_else(|| names.clone(), |before| &names - &before.secret_names());
-            missing.extend(self.secrets.newest_of(added, &format!("gateway {name}"), service.namespace.as_ref()).1);
+            let names = service.ingress_secrets();
+            if names.is_empty() {
+                continue;
+            }
+            let before = self.spec.as_ref().and_then(|spec| spec.services.get(name));
+            let added = before.map_or_else(|| names.clone(), |before| &names - &before.ingress_secrets());
+            let kind = if service.gateway.is_some() { "gateway" } else { "service" };
+            missing.extend(self.secrets.newest_of(added, &format!("{kind} {name}"), service.namespace.as_ref()).1);
         }
         by_secret(missing)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_api::StateVersion;
 use icefield_pki::Fingerprint;
 use icefield_secrets::{CaRecord, KeyId, PublicKey, Sealed};
-use icefield_spec::{SecretVersion, Timestamp};
+use icefield_spec::{SecretVersion, Timestamp, is_reserved_secret};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -142,7 +142,9 @@ impl State {
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if self.secrets.records.len() >= Secrets::MAX && !self.secrets.records.contains_key(&id) {
+        // Tenants that fill the store must not keep the servers from storing certificates.
+        let is_reserved = id.namespace.is_none() && is_reserved_secret(&id.name);
+        if !is_reserved && self.secrets.records.len() >= Secrets::MAX && !self.secrets.records.contains_key(&id) {
             return Err(SecretRejection::TooMany { limit: Secrets::MAX as u64 }.into());
         }
         let number = Arc::make_mut(&mut self.secrets).add(id.clone(), Version { sealed, set: at, by });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use icefield_api::{ScaleReason, StateVersion};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Autoscale, ServiceName, Spec, Timestamp};
+use icefield_spec::{Autoscale, Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventBatch, EventDetails, SpecEvent};
@@ -39,7 +39,9 @@ impl State {
         let mut events = EventBatch::new(at);
         for change in changes.into_iter().filter(|change| self.scales.get(&change.service).is_none()) {
             if let Some(service) = spec.services.get_mut(&change.service)
-                && service.autoscale.as_ref().is_some_and(|auto| !auto.recommend && auto.clamp(change.to) == change.to)
+                && let Some(auto) = &service.autoscale
+                && !auto.recommend
+                && (auto.clamp(change.to) == change.to || change.to == 0 && auto.idle.is_some())
                 && service.replicas == change.from
             {
                 service.replicas = change.to;
@@ -53,6 +55,18 @@ impl State {
         self.refresh_node_configs(&self.nodes_with_changed_mesh(Some(&before)));
         self.log_all(events);
         Effect::Basis
+    }
+
+    /// True if the service has scaled to zero by itself, and so wakes on demand.
+    pub(crate) fn is_asleep(&self, name: &ServiceName) -> bool {
+        let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
+        service.is_some_and(Service::is_asleep) && self.scales.get(name).is_none()
+    }
+
+    /// True if the replica is declared, or is the one that its sleeping service wakes with. Its volumes then stay attached.
+    pub(crate) fn keeps_volumes(&self, replica: &ReplicaId) -> bool {
+        let service = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
+        self.declares_replica(replica) || replica.index.is_among_first(1) && service.is_some_and(Service::is_asleep)
     }
 
     /// True if the autoscaler has added the replica and it is unplaced. It is removed again unless it finds a node, and must not block an
@@ -78,6 +92,7 @@ impl State {
                 |auto: &Autoscale| before.autoscale.as_ref().is_some_and(|before| before.min != auto.min);
             let chosen = service.autoscale.as_ref().map(|auto| match auto.recommend && has_other_min(auto) {
                 true => auto.min,
+                false if auto.idle.is_some() && before.is_asleep() => 0,
                 false => auto.clamp(before.replicas),
             });
             service.replicas = pinned.get(name).map(|scale| scale.replicas).or(chosen).unwrap_or(service.replicas);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{HistoryEntry, Release, Stack, StateVersion};
+use icefield_api::{BranchName, HistoryEntry, Release, Stack, StateVersion};
 use icefield_spec::{Name, Spec, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ impl RetainedReleases {
     }
 
     /// Adds a release, unless it is the current one. Returns true if it is added.
-    fn add(&mut self, stack: Stack, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
+    fn add(&mut self, stack: Stack, branch: Option<BranchName>, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
         let Stack { name, commit, variables, withdraws } = stack;
         let releases = Arc::make_mut(self.0.entry(name).or_default());
         if let Some(current) = releases.first().cloned() {
@@ -54,7 +54,7 @@ impl RetainedReleases {
             }
         }
         releases.retain(|release| (&release.spec, &release.commit) != (&spec, &commit));
-        releases.insert(0, Release { entry, commit, variables, withdrawn: false, spec });
+        releases.insert(0, Release { entry, commit, branch, variables, withdrawn: false, spec });
         let mut bytes = 0;
         let fitting = releases.iter().take_while(|release| {
             bytes += serde_json::to_string(&release.spec).map_or(MAX_BYTES, |text| text.len());
@@ -137,7 +137,8 @@ impl State {
                     stack: Some(stack.name.clone()),
                 },
             };
-            if self.releases.add(stack, spec, entry) {
+            let branch = self.pushed_branch(&stack);
+            if self.releases.add(stack, branch, spec, entry) {
                 self.version = version;
             }
         } else if let Some(last) = self.history.back_mut().filter(|last| last.version == version) {
@@ -167,12 +168,19 @@ impl State {
         }
     }
 
-    /// Returns a namespace with services or secrets that another team would lose to the new team `team`, and that other team.
-    pub fn taken_by_team<'a>(&'a self, team: &Name) -> Option<(&'a Name, &'a str)> {
+    /// Returns a namespace with volumes, services or secrets that another team would lose to the new team `team`, and that other team.
+    pub fn taken_by_team(&self, team: &Name) -> Option<(Name, String)> {
         let running = self.spec.iter().flat_map(|spec| spec.namespaces.keys());
-        let used = running.chain(self.secrets.records.keys().filter_map(|id| id.namespace.as_ref()));
-        let mut below = used.filter(|used| used.as_str().starts_with(&format!("{team}-")));
-        below.find_map(|used| Some((used, self.team_of(used).filter(|owner| owner.len() < team.as_str().len())?)))
+        let with_secrets = self.secrets.records.keys().filter_map(|id| id.namespace.as_ref());
+        // A node can report unrecorded volumes in any namespace.
+        let recorded = self.volumes.iter().filter(|(_, record)| !record.is_unrecorded());
+        let with_volumes = recorded.filter_map(|(owner, _)| owner.service.namespace());
+        let used = running.chain(with_secrets).map(Name::as_str).chain(with_volumes);
+        used.filter(|used| used.starts_with(&format!("{team}-"))).find_map(|used| {
+            let used = Name::new(used).ok()?;
+            let owner = self.team_of(&used).filter(|owner| owner.len() < team.as_str().len())?.to_owned();
+            Some((used, owner))
+        })
     }
 
     /// Returns `teams` with their environments: those that exist, and `wanted` if it is one.

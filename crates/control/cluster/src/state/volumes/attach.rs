@@ -52,6 +52,9 @@ impl State {
     ) {
         let Some(spec) = self.spec.clone() else { return };
         self.forget_finished_restores();
+        if let Some(before) = before {
+            self.volumes.remember_sizes(before);
+        }
         for takeover in self.volumes.takeovers(&spec) {
             self.volumes.transfer(&takeover);
             self.transfer_backups(&takeover.from, &takeover.to.service, events.at());
@@ -115,7 +118,7 @@ impl State {
         let declared = self.spec.as_deref().and_then(|spec| declared_unit(spec, owner));
         let mut units = vec![declared.ok_or(OrphanReason::Undeclared)?];
         if let Some(replica) = owner.replica() {
-            if !self.declares_replica(&replica) {
+            if !self.keeps_volumes(&replica) {
                 return Err(OrphanReason::ScaledDown);
             }
             // A rollout may still roll back. Units that are only kept for an undo do not count.

@@ -11,7 +11,7 @@ use super::attach::{Takeover, declared_unit, unit_in};
 use super::groups::{VolumeGroup, shared_by};
 use crate::State;
 
-/// The maximum number of orphaned volumes per namespace. Records are never pruned, and each service rename adds some.
+/// The maximum number of orphaned volumes per team. Records are never pruned, and each service rename adds some.
 const MAX_ORPHANS: usize = 10_000;
 
 /// The reason why a spec does not fit the volumes that exist.
@@ -101,7 +101,7 @@ pub enum VolumeSpecError {
         key: Name,
     },
     /// A service or job with volumes is added to a namespace with too many orphaned ones.
-    #[error("the namespace of {service} has {MAX_ORPHANS} orphaned volumes; delete some with `icefield volume remove`")]
+    #[error("the team of {service} has {MAX_ORPHANS} orphaned volumes; delete some with `icefield volume remove`")]
     TooManyOrphans {
         /// The new service or job.
         service: ServiceName,
@@ -191,14 +191,19 @@ impl State {
     fn check_orphans(&self, before: &Spec, spec: &Spec) -> Result<(), VolumeSpecError> {
         let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
         let jobs = spec.jobs.iter().map(|(name, job)| (name, &job.unit));
+        let mut checked_teams = BTreeSet::new();
         for (name, unit) in services.chain(jobs) {
             let adds_shared = |old: &Unit| !old.shared_volumes().eq(unit.shared_volumes());
             if !unit.is_pinned() || !unit_in(before, name).is_none_or(adds_shared) {
                 continue;
             }
+            let team = name.namespace().map(|namespace| spec.team_of(namespace));
+            if !checked_teams.insert(team) {
+                continue;
+            }
             // A node can report unrecorded volumes in any namespace.
             let orphans = self.volumes.iter().filter(|(owner, record)| {
-                owner.service.namespace() == name.namespace() && !record.is_attached() && !record.is_unrecorded()
+                !record.is_attached() && !record.is_unrecorded() && self.is_of_team(&owner.service, team)
             });
             if orphans.count() >= MAX_ORPHANS {
                 return Err(VolumeSpecError::TooManyOrphans { service: name.clone() });

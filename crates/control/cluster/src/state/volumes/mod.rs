@@ -16,6 +16,7 @@ mod check;
 mod groups;
 mod moves;
 mod problems;
+mod quota;
 mod recovery;
 mod shared;
 mod steps;
@@ -25,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId};
-use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Timestamp, Unit};
+use icefield_spec::{Bytes, Name, ReplicaIndex, Revision, ServiceName, Timestamp, Unit};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +61,9 @@ pub struct VolumeRecord {
     /// The name by which another service can take it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
+    /// The largest size that a replaced spec declared for it. With it, an orphan counts against its team's disk quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
     /// The attachment state.
     pub usage: Usage,
     /// The step that the node must report as done before a replica starts on it.
@@ -91,14 +95,14 @@ pub enum Usage {
         /// The reason why the volume was orphaned.
         reason: OrphanReason,
     },
-    /// An operator has asked for its deletion.
+    /// A user has asked for its deletion.
     Removing,
 }
 
 impl VolumeRecord {
     /// Creates the record of a copy that needs no preparation.
     pub const fn new(id: VolumeId, node: Name, epoch: Epoch, key: Name, usage: Usage) -> Self {
-        Self { id, node, epoch, key, name: None, usage, preparation: None, fault: None, detachable: false }
+        Self { id, node, epoch, key, name: None, size: None, usage, preparation: None, fault: None, detachable: false }
     }
 
     /// Returns true if the copy is attached to its owner.

@@ -234,7 +234,12 @@ impl State {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };
                 let usage = Usage::Attached { contested: false };
                 let copy = VolumeRecord::new(record.id, to.clone(), epoch, record.key.clone(), usage);
-                copies.push(VolumeRecord { name: record.name.clone(), detachable: record.detachable, ..copy });
+                copies.push(VolumeRecord {
+                    name: record.name.clone(),
+                    size: record.size,
+                    detachable: record.detachable,
+                    ..copy
+                });
                 record.orphan(at, OrphanReason::Outdated);
             }
             records.extend(copies);

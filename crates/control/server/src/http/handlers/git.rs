@@ -232,6 +232,6 @@ fn sync_event(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, 
     let subject = status.stack.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
     let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
     let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
-    let message = format!("branch {}{commit}: {}{reason}", status.source.branch, report.outcome.label());
+    let message = format!("{}{commit}: {}{reason}", status.source.describe_ref(), report.outcome.label());
     Some((EventKind::Note, format!("gitops {subject}"), message))
 }

@@ -106,6 +106,7 @@ fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> Li
             desired: service.desired,
             healthy: service.healthy,
             updated: service.updated,
+            asleep: service.is_asleep(),
             restarts: service.replicas.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.restarts)),
             rollout: service.rollout.clone().filter(|rollout| rollout.state != RolloutState::Done),
             problem: unhealthy

@@ -65,7 +65,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
         app.monitoring.compare_clock(node, hardware.clock, app.clock.now());
         app.monitoring.hardware().add(node, hardware, app.clock.now());
     }
-    let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
+    let gateway = |service: &ServiceName| Some((service.clone(), spec.gateway(service)?));
     let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
     // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
     let team = |service: &ServiceName| spec.declared_by.get(service).map(|stack| stack.team());

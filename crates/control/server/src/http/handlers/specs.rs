@@ -23,7 +23,7 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::headers::TRACE;
 use crate::http::reading::{Encoded, Read, ReadResponse};
-use crate::http::write::JsonWrite;
+use crate::http::write::{JsonWrite, Write};
 
 /// Returns the applied spec.
 pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, ApiError> {
@@ -76,6 +76,7 @@ pub(crate) async fn plan(
     check_author(&state, &spec, &request, &sender)?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
+    check_routes(&state, &spec, &request)?;
     let (spec, mut report) = report(&state, spec, &namespaces, request.stack_name())?;
     let own = spec
         .services
@@ -94,11 +95,21 @@ pub(crate) async fn apply(
     headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, ApiError> {
+    apply_request(app, sender, &headers, write, body.parse().await?).await.map(Json)
+}
+
+/// Checks and plans a request with the sender's permissions, and replicates it.
+pub(super) async fn apply_request(
+    app: Arc<App>,
+    sender: Sender,
+    headers: &HeaderMap,
+    write: Write,
+    mut request: ApplyRequest,
+) -> Result<ApplyResponse, ApiError> {
     /// The maximum number of planning attempts. The state may change concurrently.
     const MAX_ATTEMPTS: usize = 10;
     let started = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
-    let mut request = body.parse().await?;
     check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
     prepare(&app, &mut request)?;
     let state = app.state().await?;
@@ -133,6 +144,7 @@ pub(crate) async fn apply(
                 if state.spec.as_deref() != Some(&*spec) {
                     check_priorities(&state, &spec)?;
                     check_data(&state, &spec, &request)?;
+                    check_routes(&state, &spec, &request)?;
                     check_plan(&state, Scope::new(&state, &namespaces), expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
@@ -176,7 +188,7 @@ pub(crate) async fn apply(
         }
         let version = outcome_to_result(redact(applied, &namespaces))?;
         let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.actor)));
-        return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
+        return Ok(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace });
     }
 }
 
@@ -221,6 +233,14 @@ fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyReque
         invalid(&spec.backups_without_target(state.spec.as_deref()))?;
     }
     state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
+}
+
+/// Rejects routes that the shared gateway would not serve. A rollback goes ahead without them.
+fn check_routes(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
+    if request.stack.as_ref().is_some_and(|stack| stack.withdraws) {
+        return Ok(());
+    }
+    invalid(&spec.newly_rejected_routes(state.spec.as_deref(), request.stack_name()))
 }
 
 /// Returns the spec that must still be current when the command is applied, if the checks above depend on it.

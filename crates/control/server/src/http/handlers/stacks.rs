@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ApplyRequest, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA, Stack};
+use icefield_api::{
+    ApplyRequest, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Release, Releases, SCHEMA, Stack, StackStatus, Stacks,
+};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{Author, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
@@ -18,6 +20,31 @@ use crate::http::reading::{Read, ReadResponse};
 
 /// The maximum number of names that a rejection lists.
 const MAX_LISTED: usize = 20;
+
+/// Returns the stacks of the sender's teams.
+pub(crate) async fn list(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    uri: Uri,
+) -> Result<ReadResponse<Stacks>, ApiError> {
+    let read = Read::of(&app, &uri).await?;
+    let own = read.state.releases.names().filter(|name| sender.author.check_team(Some(name.team())).is_ok());
+    let stacks = own.filter_map(|name| stack_status(name, read.state.releases.of(name))).collect();
+    Ok(read.respond(Stacks { schema: SCHEMA, stacks }))
+}
+
+fn stack_status(name: &StackName, releases: &[Release]) -> Option<StackStatus> {
+    let current = releases.first()?;
+    Some(StackStatus {
+        name: name.clone(),
+        entry: current.entry.clone(),
+        commit: current.commit.clone(),
+        branch: current.branch.clone(),
+        previous: Release::previous(releases).map(|release| release.entry.version),
+        services: current.spec.services.keys().cloned().collect(),
+        jobs: current.spec.jobs.keys().cloned().collect(),
+    })
+}
 
 /// Returns the releases of a stack.
 pub(crate) async fn releases(
@@ -46,6 +73,9 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
         // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
         let mut own = spec.into_stack(None);
+        if app.extras.is_local {
+            own.add_local_gateway();
+        }
         invalid(&app.templates.check(&mut own))?;
         request.spec = validate_spec(own, None)?;
         return Ok(());

@@ -233,8 +233,8 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
 pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
     let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
     let message = format!(
-        "team {team} would take over {used}, an environment of {owner} that has services or secrets; remove those, or choose \
-         another name"
+        "team {team} would take over {used}, an environment of {owner} that has volumes, services or secrets; remove those, or \
+         choose another name"
     );
     Err(ApiError::new(ErrorCode::Conflict, message))
 }

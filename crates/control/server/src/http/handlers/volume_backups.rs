@@ -33,7 +33,7 @@ pub(crate) async fn show(
 ) -> Result<Json<Backups>, ApiError> {
     let BackupSelection { owner } = body.parse().await?;
     let state = app.state().await?;
-    state.check_backup_access(&owner, &sender.author).map_err(Rejection::from)?;
+    state.check_volume_access(&owner, &sender.author).map_err(Rejection::from)?;
     Ok(Json(app.inspect(state, move |state, seen| view::backups(state, seen, Some(&owner))).await?))
 }
 
@@ -95,7 +95,7 @@ async fn plan(
 ) -> Result<RestorePlan, ApiError> {
     // This comes first, because other errors would tell which backups another tenant has.
     for owner in request.from.iter().chain([&request.owner]) {
-        state.check_backup_access(owner, &sender.author).map_err(Rejection::from)?;
+        state.check_volume_access(owner, &sender.author).map_err(Rejection::from)?;
     }
     let now = app.clock.now();
     Ok(blocking(move || plan_restore(&state, request, now)).await??)

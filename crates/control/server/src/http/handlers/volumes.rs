@@ -72,6 +72,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<
 /// records, because the node no longer reports them. A repeated request continues where the last one ended.
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
+    sender: Sender,
     JsonWrite(write, body): JsonWrite<VolumeRemoval>,
 ) -> Result<Json<Volumes>, ApiError> {
     /// The timeout for the agent's response, which only renames a directory, and then for its report.
@@ -94,7 +95,10 @@ pub(crate) async fn remove(
     tokio::time::timeout(TIMEOUT, forgotten).await.map_err(|_| {
         ApiError::new(ErrorCode::Conflict, format!("{} has not confirmed the removal; try again", removal.node))
     })?;
-    Ok(Json(view::volumes(&*app.group.state().await, None)))
+    let state = app.group.state().await;
+    let mut volumes = view::volumes(&state, None);
+    volumes.volumes.retain(|volume| sender.scope(&state).has(&volume.owner.service));
+    Ok(Json(volumes))
 }
 
 fn being_removed(state: &icefield_cluster::State, removal: &VolumeRemoval) -> Vec<VolumeId> {

@@ -80,11 +80,7 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
 
 /// Runs an executable that the server's operator has allowed. Write access to the fleet's spec must not grant arbitrary code execution on a
 /// server.
-pub(crate) async fn run_command(
-    directories: &[PathBuf],
-    command: &[String],
-    input: &[u8],
-) -> Result<(), ExternalError> {
+async fn run_command(directories: &[PathBuf], command: &[String], input: &[u8]) -> Result<(), ExternalError> {
     let (name, arguments) = command.split_first().ok_or_else(|| ExternalError::other("the command is empty"))?;
     let program =
         directories.iter().map(|directory| directory.join(name)).find(|path| !name.contains('/') && path.is_file());

@@ -22,7 +22,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::debounce::{AlertDiff, Debounce};
-pub(crate) use self::deliver::run_command;
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
 use super::add_event;

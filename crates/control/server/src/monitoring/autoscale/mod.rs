@@ -57,6 +57,10 @@ pub(super) fn decide(
             continue;
         };
         let autoscaler = autoscalers.entry(status.name.clone()).or_insert_with(|| Autoscaler::new(service, auto));
+        // There is no load to measure, and only the reconciler wakes a service.
+        if service.is_asleep() {
+            continue;
+        }
         let measured = (row, problems.contains_key(&status.name));
         let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
         decided.changes.extend(change);

@@ -4,11 +4,13 @@ use std::future::{pending, poll_fn};
 
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::http::connection::MAX_HEAD_BYTES;
 use crate::http::upstream::build_request;
 
 const GET: &str = "GET / HTTP/1.1\r\n\r\n";
@@ -240,6 +242,21 @@ fn an_idle_connection_serves_no_other_owner_and_no_retry_and_expires() {
 
         backend.replica.pool.sweep(Instant::now() + IDLE_TIMEOUT);
         assert_eq!(read_rest(&mut socket).await, "");
+    });
+}
+
+#[test]
+fn an_idle_connection_is_not_reused_when_the_replica_is_about_to_close_it() {
+    run(async {
+        let backend = Backend::new().await;
+        let pool = &backend.replica.pool;
+        let started = backend.start(GET, "HTTP/1.1 204 -\r\nKeep-Alive: timeout=20, max=9\r\n\r\n").await;
+        drop(started.lease);
+        until(|| pool.http1.lock()[0].0.sender.is_ready()).await;
+        pool.http1.lock()[0].1 -= Duration::from_secs(19);
+        assert!(pool.take_http1(None, ClientId::next()).is_none());
+        pool.http1.lock()[0].1 = Instant::now();
+        assert!(pool.take_http1(None, ClientId::next()).is_some());
     });
 }
 

@@ -30,7 +30,7 @@ impl State {
             let is_used = spec.units().any(|(user, unit)| shared_by(user, unit).any(|volume| volume == *owner));
             return Name::new(owner.service.name()).into_iter().filter(|_| is_used).collect();
         }
-        if owner.replica().is_some_and(|replica| !self.declares_replica(&replica)) {
+        if owner.replica().is_some_and(|replica| !self.keeps_volumes(&replica)) {
             return Vec::new();
         }
         declared_unit(spec, owner).into_iter().flat_map(|unit| unit.own_volumes().cloned()).collect()
@@ -53,7 +53,7 @@ impl State {
                 return Err(BackupRejection::Daemon { owner: named.clone() });
             }
             if named.index.is_none() {
-                let indexes = record.own(service.replicas).into_iter();
+                let indexes = record.own(if service.is_asleep() { 1 } else { service.replicas }).into_iter();
                 owners = indexes.map(|index| VolumeOwner { index: Some(index), ..named.clone() }).collect();
             } else if service.replicas > 1 && service.backups.values().any(|policy| policy.replicated) {
                 return Err(BackupRejection::Replicated { owner: named.clone() });

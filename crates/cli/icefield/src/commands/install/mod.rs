@@ -1,3 +1,5 @@
+mod hosting;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -14,6 +16,7 @@ use icefield_provision::install::{
 };
 use icefield_spec::{Millis, Name};
 
+use self::hosting::{Hosting, HostingArgs};
 use super::apply::confirmed;
 use super::cluster::recovery_key;
 use super::login::log_in;
@@ -62,7 +65,7 @@ pub(crate) struct InstallArgs {
     /// The node and server name [default: the hostname]
     #[arg(long)]
     name: Option<Name>,
-    /// The address to advertise [default: the only private address, else that of --on]
+    /// The address to advertise [default: the only private address, else that of --on; with --domain, the public one]
     #[arg(long)]
     address: Option<IpAddr>,
     /// Join the cluster of --server with this token (or @FILE), instead of creating one with your login
@@ -83,6 +86,8 @@ pub(crate) struct InstallArgs {
     /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    hosting: HostingArgs,
 }
 
 /// The option for the SSH program.
@@ -113,13 +118,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         )
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
-    if installation.agent && !survey.missing_packages.is_empty() {
-        let warning = format!("{place} lacks programs that the cluster network needs; {}", install_hint(&survey));
-        output::line(&format!("{} {warning}", style("!").yellow()))?;
-    }
-    if !survey.has_restic && !survey.is_nixos {
-        let warning = format!("{place} lacks restic, which backups need; on Debian: apt install restic");
-        output::line(&format!("{} {warning}", style("!").yellow()))?;
+    let hosting = arguments.hosting.plan(&shell, &survey, &installation.name)?;
+    if hosting.is_none() {
+        warn_of_missing_packages(&installation, &survey, place)?;
     }
     let steps = installation.steps(&survey);
     let Installation { name, address, .. } = &installation;
@@ -130,7 +131,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     } else {
         format!("the cluster at {}", installation.servers[0])
     };
-    if steps.is_empty() {
+    if steps.is_empty() && hosting.is_none() {
         output::line(&format!("{} {name} is already {roles}", style("✓").green()))?;
         return if arguments.new_cluster && !arguments.dry_run {
             take_admin_token(&shell, &installation).map(|()| 0)
@@ -156,6 +157,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             output::print(&unit.text.lines().map(|line| format!("    {line}\n")).collect::<String>())?;
         }
     }
+    for line in hosting.iter().flat_map(Hosting::describe) {
+        output::line(&format!("{} {line}", style("+").green()))?;
+    }
     if arguments.dry_run {
         return Ok(0);
     }
@@ -173,6 +177,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
     if arguments.new_cluster {
         take_admin_token(&shell, &installation)?;
+    }
+    if let Some(hosting) = hosting {
+        hosting.establish(&installation, &survey)?;
     }
     if arguments.restore.is_some() {
         output::line(
@@ -204,7 +211,8 @@ impl InstallArgs {
             Step::StartAgent if self.new_cluster => first_node_token(shell, installation)?,
             // A token for any new node cannot push out another machine that has the same host name.
             Step::StartAgent => self.join_token(cluster, TokenHolder::Node(None))?,
-            Step::RetireServer
+            Step::InstallPackages(_)
+            | Step::RetireServer
             | Step::CopyBinary
             | Step::CreateUser
             | Step::Restore(_)
@@ -270,7 +278,8 @@ impl InstallArgs {
             name,
             address,
             server,
-            git: self.git,
+            git: self.git || self.hosting.domain.is_some(),
+            packages: self.packages(survey, place)?,
             is_nixos: survey.is_nixos,
             agent: !self.no_agent,
             rejoins: !self.no_agent
@@ -281,6 +290,21 @@ impl InstallArgs {
             program,
             restore: self.backup_source(survey, place)?,
         })
+    }
+
+    /// Returns the packages to install for `--domain`, and rejects a machine that lacks some and has no APT.
+    fn packages(&self, survey: &HostFacts, place: &str) -> Result<Vec<String>, CommandError> {
+        if self.hosting.domain.is_none() {
+            return Ok(Vec::new());
+        }
+        let packages = [survey.missing_packages.as_slice(), survey.missing_push_packages.as_slice()].concat();
+        if !packages.is_empty() && !survey.has_apt {
+            return Err(CommandError::new(format!(
+                "{place} lacks programs that pushes need, and has no APT to install them"
+            ))
+            .hint(format!("install the equivalents of Debian's {}", packages.join(", "))));
+        }
+        Ok(packages)
     }
 
     /// Returns the backup of `--restore`, and rejects a machine that cannot restore it.
@@ -339,13 +363,20 @@ impl InstallArgs {
     /// Chooses the address of the machine's server and node.
     fn address(&self, survey: &HostFacts, place: &str) -> Result<IpAddr, CommandError> {
         let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
-        let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
+        let is_hosting = self.hosting.domain.is_some();
+        let mut preferred = self.address.or(survey.server_address);
+        if is_hosting && preferred.is_none() {
+            // Pushes come from the internet, and only a node with a public address gets a firewall.
+            let public = survey.addresses.iter().copied().find(|address| address.is_ipv4() && is_public(*address));
+            preferred = dialled.filter(|address| is_public(*address)).or(public);
+        }
+        let address = preferred.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
                 .hint("choose one with --address")
         })?;
         let lacks_nft = survey.missing_packages.iter().any(|package| package == "nftables");
-        if !self.no_agent && is_public(address) && lacks_nft && !survey.is_nixos {
+        if !self.no_agent && is_public(address) && lacks_nft && !survey.is_nixos && !is_hosting {
             return Err(CommandError::new(format!(
                 "{address} is public, and {place} has no nftables to protect its replicas"
             ))
@@ -410,6 +441,18 @@ impl InstallArgs {
             None => connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL)),
         }
     }
+}
+
+fn warn_of_missing_packages(installation: &Installation, survey: &HostFacts, place: &str) -> Result<(), CommandError> {
+    if installation.agent && !survey.missing_packages.is_empty() {
+        let warning = format!("{place} lacks programs that the cluster network needs; {}", install_hint(survey));
+        output::line(&format!("{} {warning}", style("!").yellow()))?;
+    }
+    if !survey.has_restic && !survey.is_nixos {
+        let warning = format!("{place} lacks restic, which backups need; on Debian: apt install restic");
+        output::line(&format!("{} {warning}", style("!").yellow()))?;
+    }
+    Ok(())
 }
 
 /// Says how the machine gets the programs that it lacks.

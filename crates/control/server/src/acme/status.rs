@@ -1,0 +1,76 @@
+//! The status of the certificates of a gateway, for the API.
+
+use std::collections::BTreeMap;
+
+use icefield_api::{CertificateState, CertificateStatus, Line};
+use icefield_cluster::State;
+use icefield_pki::{SiteCertificate, covering_names};
+use icefield_spec::{Acme, Gateway, GatewayTls, ServiceName, Timestamp};
+
+use super::plan::certificate_names;
+use super::record;
+use crate::http::App;
+use crate::monitoring::secret_certificates;
+
+/// Returns the status of each host name of a gateway. It is empty without TLS, or if this server cannot decrypt secrets.
+pub(crate) fn certificate_statuses(
+    app: &App,
+    state: &State,
+    name: &ServiceName,
+    gateway: &Gateway,
+) -> BTreeMap<String, CertificateStatus> {
+    let hosts = gateway.hosts().into_iter();
+    match &gateway.tls {
+        None => BTreeMap::new(),
+        Some(GatewayTls::SelfSigned {}) => {
+            hosts.map(|host| (host.into(), CertificateState::SelfSigned.into())).collect()
+        }
+        Some(GatewayTls::Secrets { .. }) => {
+            let Ok(Some(key)) = app.vault.cluster_key(state) else { return BTreeMap::new() };
+            let secrets = secret_certificates(state, &key, name, gateway);
+            let sites: Vec<_> = secrets.iter().filter_map(|(_, pem)| SiteCertificate::from_pem(pem).ok()).collect();
+            hosts.map(|host| (host.into(), from_secrets(&sites, host, app.clock.now()))).collect()
+        }
+        Some(GatewayTls::Acme(_)) => from_records(app, state, name, gateway),
+    }
+}
+
+fn from_secrets(sites: &[SiteCertificate], host: &str, now: Timestamp) -> CertificateStatus {
+    let covering = sites.iter().filter(|site| site.covers(host));
+    let Some(site) = covering.max_by_key(|site| (site.check(now).is_ok(), site.not_after)) else {
+        let error = Some(format!("no certificate of the gateway covers {host}"));
+        return CertificateStatus { error, ..CertificateStatus::from(CertificateState::Failed) };
+    };
+    let error = site.check(now).err().map(|error| error.to_string());
+    let state = if error.is_none() { CertificateState::Valid } else { CertificateState::Failed };
+    CertificateStatus {
+        state,
+        issuer: Some(Line::from(site.issuer.as_str()).into()),
+        expires: Some(site.not_after),
+        error,
+    }
+}
+
+fn from_records(
+    app: &App,
+    state: &State,
+    name: &ServiceName,
+    gateway: &Gateway,
+) -> BTreeMap<String, CertificateStatus> {
+    let Some(records) = record::load_all(app, state) else { return BTreeMap::new() };
+    let record = |host: &str| records.get(&Acme::secret_name(name, host));
+    let now = app.clock.now();
+    let status = |(host, wanted): (String, String)| {
+        let covering = covering_names(&host).into_iter().filter_map(|name| record(&name)?.issued.as_ref());
+        let served = covering.max_by_key(|issued| issued.expires);
+        let error = record(&wanted).and_then(|record| record.failure.as_ref()).map(|failure| failure.error.to_string());
+        let state = match served {
+            Some(issued) if issued.expires >= now => CertificateState::Valid,
+            _ if error.is_some() => CertificateState::Failed,
+            _ => CertificateState::Pending,
+        };
+        let issuer = served.map(|served| Line::from(served.issuer.as_str()).into());
+        (host, CertificateStatus { state, issuer, expires: served.map(|served| served.expires), error })
+    };
+    certificate_names(gateway).into_iter().map(status).collect()
+}
