@@ -195,6 +195,11 @@ impl Route {
         format!("{}{}", self.host, self.path)
     }
 
+    /// True if the route requires a login or an allowed address.
+    pub const fn is_restricted(&self) -> bool {
+        self.auth.is_some() || self.clients.allow.is_some()
+    }
+
     /// True if the route matches `path`.
     pub fn covers(&self, path: &str) -> bool {
         covers(&self.path, path)

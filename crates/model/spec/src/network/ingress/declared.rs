@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::hosts::{is_granted, label};
 use super::{RouteRejection, ServiceRoute};
-use crate::{Backend, Gateway, Name, Route, RouteAction, ServiceName, Spec, StackName};
+use crate::{Backend, Gateway, Name, Route, RouteAction, Service, ServiceName, Spec, StackName};
 
 /// A service's route, with the full names of its backends.
 pub(super) struct DeclaredRoute<'a> {
@@ -60,11 +60,10 @@ fn routed_services(spec: &Spec) -> BTreeSet<&ServiceName> {
         }
     }
     let restricted: BTreeSet<_> = spec
-        .declared_gateways()
+        .services
+        .iter()
         .filter(|(name, _)| name.namespace().is_none())
-        .flat_map(|(_, gateway)| &gateway.routes)
-        .filter(|route| route.auth.is_some() || route.clients.allow.is_some())
-        .flat_map(Route::backends)
+        .flat_map(|(_, service)| restricted_backends(service))
         .map(|backend| (backend.service.namespace(), backend.service.name()))
         .collect();
     for (name, stack) in &spec.declared_by {
@@ -73,6 +72,14 @@ fn routed_services(spec: &Spec) -> BTreeSet<&ServiceName> {
         }
     }
     routed
+}
+
+/// Returns the backends that a service or gateway puts behind a login or an allowlist.
+fn restricted_backends(service: &Service) -> impl Iterator<Item = &Backend> {
+    let routes = service.gateway.iter().flat_map(|gateway| &gateway.routes).chain(service.routes.iter().flatten());
+    let streams = service.gateway.iter().flat_map(|gateway| gateway.streams.values());
+    let of_streams = streams.filter(|stream| stream.clients.allow.is_some()).flat_map(|stream| &stream.to);
+    routes.filter(|route| route.is_restricted()).flat_map(Route::backends).chain(of_streams)
 }
 
 /// The services of one stack in one namespace. They share a host name.

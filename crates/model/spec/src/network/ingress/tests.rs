@@ -1,6 +1,6 @@
 use super::hosts::label;
 use super::*;
-use crate::{Bytes, Cpu, Objective, Port, Quota, Run, Service, Unit};
+use crate::{Bytes, Cpu, IpRules, Objective, Port, Quota, Run, Service, StreamRoute, Unit};
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -91,6 +91,23 @@ fn nothing_else_is_published_implicitly() {
     let spec = push(spec, "hr@x", &[("hr-x/web", None)]);
     let spec = push(spec, "shop", &[("shop/web", None), ("shop/api", Some(vec![]))]);
     let spec = push(spec, "bank", &[("bank/admin", None)]);
+    assert_eq!(served(&spec), ["intranet.test/* hr/web"]);
+}
+
+#[test]
+fn any_allowlist_of_the_fleet_keeps_the_branches_of_its_backend_private() {
+    let clients = IpRules { allow: Some(vec!["10.0.0.0/8".parse().unwrap()]), deny: vec![] };
+    let mut spec = fleet(vec![], &[]);
+    let stream = StreamRoute { to: vec![Backend::of("bank/web".parse().unwrap())], clients: clients.clone() };
+    let gateway = spec.services.values_mut().find_map(|service| service.gateway.as_mut()).unwrap();
+    Arc::make_mut(gateway).streams.insert(name("tcp-8000"), stream);
+    let routes = Some(vec![Route { clients, ..route("intranet.test", "hr/web") }]);
+    let unit = http_unit(Run::Exec { command: vec!["serve".into()] });
+    spec.services.insert("portal".parse().unwrap(), Service { routes, ..Service::new(1, unit) });
+
+    let spec = push(spec, "hr", &[("hr/web", None)]);
+    let spec = push(spec, "hr@x", &[("hr-x/web", None)]);
+    let spec = push(spec, "bank@x", &[("bank-x/web", None)]);
     assert_eq!(served(&spec), ["intranet.test/* hr/web"]);
 }
 
