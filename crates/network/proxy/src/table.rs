@@ -42,7 +42,7 @@ pub(crate) struct Rule {
     /// The counters of the services that get a share of its requests.
     pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
-    /// True if any route to one of its services requires authentication, which a smuggled request would bypass.
+    /// True if any route to one of its services requires a login or an allowed address, which a smuggled request would bypass.
     pub(crate) backend_requires_auth: bool,
     /// The name of the cookie for sticky sessions.
     pub(crate) cookie_name: String,
@@ -101,12 +101,15 @@ impl Table {
     ) -> Self {
         let mut balancer = |to: &[Backend]| Balancer::weighted(to.iter().map(|to| (to.weight, replicas(to))));
         let mut rules: HashMap<String, Vec<Arc<Rule>>> = HashMap::new();
-        let guarded = config.gateway.routes.iter().filter(|route| route.auth.is_some());
+        let guarded = config.gateway.routes.iter().filter(|route| route.is_restricted());
         let guarded: HashSet<_> = guarded.flat_map(Route::backends).map(|to| &to.service).collect();
+        // A copy for each route would let one tenant exhaust the gateway's memory.
+        let mut users = HashMap::new();
         for route in &config.gateway.routes {
             let auth = route.auth.as_ref().map(|auth| match auth {
                 RouteAuth::Basic { secret } => {
-                    Auth::Basic(Users::of(config.secrets.get(secret).map_or("", String::as_str)))
+                    let text = config.secrets.get(secret).map_or("", String::as_str);
+                    Auth::Basic(users.entry(secret).or_insert_with(|| Users::of(text)).clone())
                 }
                 RouteAuth::Forward { to, path, headers } => Auth::Forward {
                     balancer: balancer(std::slice::from_ref(to)),

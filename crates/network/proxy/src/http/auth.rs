@@ -1,6 +1,6 @@
 //! Client authentication: basic auth and forward auth.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
@@ -14,8 +14,9 @@ use super::rejection::Rejection;
 use super::upstream::{self, Upstream};
 use crate::table::Auth;
 
-/// User names by the hash of `USER:PASSWORD`. Comparing hashes avoids a timing side channel.
-pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);
+/// The sorted hashes of `USER:PASSWORD` lines, shared by all clones. Comparing hashes avoids a timing side channel.
+#[derive(Clone)]
+pub(crate) struct Users(Arc<[[u8; blake3::OUT_LEN]]>);
 
 impl Users {
     /// Parses `USER:PASSWORD` lines. Comments, lines without a password and htpasswd hashes are ignored.
@@ -28,9 +29,11 @@ impl Users {
             if name.starts_with('#') || password.is_empty() || is_hash {
                 return None;
             }
-            Some((blake3::hash(line.as_bytes()), HeaderValue::from_bytes(name.as_bytes()).ok()?))
+            Some(*blake3::hash(line.as_bytes()).as_bytes())
         };
-        Self(text.lines().filter_map(user).collect())
+        let mut hashes: Vec<_> = text.lines().filter_map(user).collect();
+        hashes.sort_unstable();
+        Self(hashes.into())
     }
 
     fn find(&self, headers: &HeaderMap) -> Option<HeaderValue> {
@@ -39,7 +42,8 @@ impl Users {
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;
         }
-        self.0.get(&blake3::hash(&login)).cloned()
+        self.0.binary_search(blake3::hash(&login).as_bytes()).ok()?;
+        HeaderValue::from_bytes(login.split(|byte| *byte == b':').next()?).ok()
     }
 }
 

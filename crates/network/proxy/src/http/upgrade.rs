@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use hyper::body::Body as _;
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, Response, Uri, Version};
@@ -49,6 +50,10 @@ impl Upgrade {
     pub(super) fn take(request: &mut Request<IncomingBody>) -> Option<Box<Self>> {
         let client = request.extensions_mut().remove::<OnUpgrade>()?;
         if request.version() != Version::HTTP_11 || !has_token(request.headers(), &CONNECTION, "upgrade") {
+            return None;
+        }
+        // Some servers, such as uvicorn, parse the body of a declined upgrade as the next request.
+        if !request.body().is_end_stream() {
             return None;
         }
         let protocols = allowed_protocols(request.headers())?;
