@@ -48,7 +48,7 @@ fn a_container_cannot_claim_the_address_of_its_node() {
 
 #[test]
 fn declaring_a_port_of_the_host_does_not_close_it() {
-    let fleet = Fleet::start("mesh()");
+    let fleet = Fleet::start("mesh()\nnamespace(\"shop\", ports = [22])");
     let _sshd = listen_on_node(&fleet, 22);
     let job = r#"job("udp", run = exec(["sleep", "9999"]), ports = {"p": "22/udp"})"#;
     fleet.submit(job);

@@ -20,17 +20,10 @@ fn run(operations: impl IntoIterator<Item = Operation>) {
     }
 }
 
+/// The tier `platforms` runs all operations.
 #[test]
-fn an_application_survives_power_cuts_and_a_restore() {
-    run([
-        Operation::RotateSecret,
-        Operation::CrashingRelease,
-        Operation::Drain(Target::Other),
-        Operation::PowerCut(Target::Database),
-        Operation::Blackout,
-        Operation::Restore,
-        Operation::RotateCa,
-    ]);
+fn an_application_survives_power_cuts() {
+    run([Operation::PowerCut(Target::Database), Operation::Blackout]);
 }
 
 #[test]
