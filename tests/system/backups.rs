@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use icefield_lab::require;
 
 use crate::common::secure::{SecureCluster, wait_for};
-use crate::common::{assert_has, text};
+use crate::common::{assert_has, service, text};
 
 const PRELUDE: &str = r#"
 cluster("shop", lease = "5s")
@@ -167,6 +167,41 @@ mod platforms {
             });
             pid.unwrap()
         }
+    }
+
+    #[test]
+    fn a_sleeping_database_keeps_its_volume_and_wakes_for_backups_restores_and_moves() {
+        let shop = Shop::start();
+        shop.apply(
+            r#"quick = dict(run = exec(["sleep", "9999"]), update = rolling(healthy_for = "100ms"))
+service("db", replicas = auto(min = 0, idle = "1s"), ports = {"sql": dynamic()},
+    volumes = volumes(dump = dump(["sh", "-c", "tar -cC $VOLUME_DATA ."], format = "tar")), **quick)
+service("app", replicas = 0, uses = ["db"], **quick)"#,
+        );
+        let until_asleep = || {
+            shop.cluster.until("db is asleep", &["status", "--json"], |status| {
+                service(status, "db")["replicas"].as_array().is_none_or(Vec::is_empty)
+            });
+        };
+        let visit = |script: &str| {
+            until_asleep();
+            shop.ok("service scale app 1");
+            shop.cluster.until("db is awake", &["status", "--json"], |status| service(status, "db")["healthy"] == 1);
+            let output = shop.exec("db", script);
+            shop.ok("service scale app 0");
+            until_asleep();
+            output
+        };
+        let node = visit("echo one > rows; echo $ICEFIELD_NODE");
+        shop.ok("backup create db");
+        assert_eq!(visit("cat rows; echo two > rows"), "one");
+        let volumes = shop.ok("volume list");
+        assert!(!volumes.contains("orphan"), "{volumes}");
+        shop.ok("backup restore db --yes");
+        assert_eq!(visit("cat rows"), "one");
+        let other = if node == "n1" { "n2" } else { "n1" };
+        shop.ok(&format!("volume move db/0 {other} --yes"));
+        assert_eq!(visit("echo $ICEFIELD_NODE $(cat rows)"), format!("{other} one"));
     }
 
     #[test]

@@ -89,37 +89,6 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn a_sleeping_database_keeps_its_volume_and_wakes_for_backups_restores_and_moves() {
-        require::program("restic");
-        let environment = TestEnvironment::new();
-        let starlark = r#"policy = backup(verify = False, dump = dump(["sh", "-c", "tar -cC $VOLUME_DATA ."], format = "tar"))
-backend("db", replicas = auto(min = 0, idle = "1s"), volumes = {"data": volume(backup = policy)})
-backend("app", replicas = auto(min = 0, idle = "1s"), uses = ["db"])
-gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "app")])"#;
-        let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-        let gateway = Ingress::of(&cluster, "public");
-        let visit = |script: &str| {
-            until_asleep(&cluster, &["app", "db"]);
-            let websocket = gateway.websocket();
-            let output = environment.ok(["exec", "db/0", "--", "sh", "-ec", &format!("cd $VOLUME_DATA; {script}")]);
-            drop(websocket);
-            until_asleep(&cluster, &["app", "db"]);
-            output.trim().to_owned()
-        };
-        visit("echo one > rows");
-        environment.ok(["backup", "create", "db"]);
-        assert_eq!(visit("cat rows; echo two > rows"), "one");
-        let volumes = environment.ok(["volume", "list"]);
-        assert!(!volumes.contains("orphan"), "{volumes}");
-        environment.ok(["backup", "restore", "db", "--yes"]);
-        assert_eq!(visit("cat rows"), "one");
-        let other = if volumes.contains("inner") { "edge" } else { "inner" };
-        environment.ok(["volume", "move", "db/0", other, "--yes"]);
-        assert_eq!(visit("echo $ICEFIELD_NODE $(cat rows)"), format!("{other} one"));
-        cluster.stop();
-    }
-
-    #[test]
     fn no_request_is_lost_while_a_meshed_service_falls_asleep_and_jobs_wake_it() {
         let environment = TestEnvironment::new();
         let more = r#"mesh()
