@@ -127,6 +127,10 @@ mod platforms {
                 );
                 assert_eq!(client.run("curl -sS https://shop.apps.example.com/release"), format!("{release}\n"));
             }
+            // A swapping machine can stall its agent for longer than any lease.
+            self.vps.shell().run(
+                "agent=$(systemctl show --value -p MainPID icefield-agent); kill -STOP $agent; sleep 8; kill -CONT $agent; sleep 5",
+            );
             wait_for("the load to stop", || client.try_run("touch stop; ! pgrep -f '[l]oad.sh'"));
             for name in APPLICATIONS {
                 let statuses = client.run(&format!("cat statuses.{name}"));

@@ -5,7 +5,6 @@ use icefield_spec::{Millis, Name, Timestamp};
 
 use super::Config;
 use crate::State;
-use crate::count::count;
 use crate::observe::{Health, Observations};
 
 /// Evaluates the health of every node from its heartbeat age, and stores the result in `seen`.
@@ -38,9 +37,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
             health.declare_lost.insert(node.clone(), "agent shut down and stopped its replicas".into());
         } else if !one.is_expired() {
             continue;
-        } else if !is_storm && silent.correlated_count(one, config) <= Config::failover_batch_size(silent.count)
-            || before.declare_lost.contains_key(node)
-        {
+        } else if !is_storm && silent.may_fail_over(one, config) || before.declare_lost.contains_key(node) {
             health
                 .declare_lost
                 .insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(heartbeat_age));
@@ -144,6 +141,12 @@ impl<'a> UnreachableNodes<'a> {
         silent
     }
 
+    /// Returns true unless `one` is part of a mass failure, or is the only node. That one's replicas have nowhere to go, so declaring
+    /// it lost after a mere stall would only restart them.
+    fn may_fail_over(&self, one: &UnreachableNode<'_>, config: &Config) -> bool {
+        self.count > 1 && self.correlated_count(one, config) <= Config::failover_batch_size(self.count)
+    }
+
     /// Returns the number of nodes that became unreachable together with `one`, including itself.
     fn correlated_count(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.correlation_window;
@@ -168,10 +171,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
         for (since, node) in due {
             health.held.remove(&node);
             let held = now - since;
-            health.declare_lost.insert(
-                node,
-                format!("still unreachable after failover was held for {held} for a suspected network partition"),
-            );
+            health.declare_lost.insert(node, format!("still unreachable after failover was held for {held}"));
         }
     }
     match health.held.values().min() {
@@ -193,11 +193,11 @@ fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) ->
             names.extend((after.held.len() > MAX_LISTED).then_some("and others"));
             let silent = after.suspects.len();
             let hold_for = config.hold_for;
-            Some(format!(
-                "{silent} of {} became unreachable together; suspecting a network partition, so failover is held for {hold_for}: {}",
-                count(nodes as u64, "node"),
-                names.join(", ")
-            ))
+            let cause = match nodes {
+                1 => "the only node became unreachable".to_owned(),
+                _ => format!("{silent} of {nodes} nodes became unreachable together; suspecting a network partition"),
+            };
+            Some(format!("{cause}, so failover is held for {hold_for}: {}", names.join(", ")))
         }
         (false, true) => Some(match after.declare_lost.len() {
             0 => "failover hold lifted: the nodes are reachable again".into(),
@@ -310,6 +310,17 @@ mod tests {
         assert_eq!((case.lost(), case.held()), (vec!["n1", "n2"], vec!["n3"]), "they belong together");
         case.pass(1_000, &NODES[2..]);
         assert_eq!((case.lost(), case.held()), (vec!["n1", "n2"], vec![]));
+    }
+
+    #[test]
+    fn the_only_node_is_held() {
+        let mut case = Case::new(&["n1"]);
+        case.pass(25_000, &[]);
+        assert_eq!((case.lost(), case.held()), (vec![], vec!["n1"]));
+        case.pass(500, &["n1"]);
+        assert_eq!((case.lost(), case.held()), (vec![], vec![]));
+        case.pass(40_000, &[]);
+        assert_eq!(case.lost(), ["n1"]);
     }
 
     #[test]
