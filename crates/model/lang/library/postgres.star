@@ -65,7 +65,8 @@ def _single(image, package, settings):
     flags = [literal("--%s=%s" % setting) for setting in settings.items()]
     return dict(
         run = _script(["single"] + flags, image or _IMAGE, package),
-        health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", grace = "5m"),
+        # Clients have no other replica to turn to, so checks that time out on a busy machine must not cut them off at once.
+        health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", threshold = 12, grace = "5m"),
     )
 
 def _replicated(name, image, package, settings, common):
