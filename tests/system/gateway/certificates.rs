@@ -75,8 +75,17 @@ impl Drop for Running {
 /// A route in the second one makes the gateway listen on 127.0.0.1, where the CA connects.
 fn start_knot(environment: &mut TestEnvironment) -> Running {
     require::root();
-    require::programs(&["knotd", "lego"]);
-    let zone = format!("@ 1 SOA ns ops 1 60 60 60 1\n@ 1 NS ns\nns 1 A {KNOT_ADDRESS}\n* 1 A 127.0.0.1\n");
+    require::programs(&["knotc", "knotd", "lego"]);
+    let zone = format!(
+        "@ 1 SOA ns ops 1 60 60 60 1
+@ 1 NS ns
+ns 1 A {KNOT_ADDRESS}
+* 1 A 127.0.0.1
+mail 1 TXT v=spf1
+hostile 1 A 127.0.0.1
+_acme-challenge.hostile 1 CNAME mail.apps.test.
+"
+    );
     let zone = environment.write("knot/zone", &zone);
     let directory = zone.parent().unwrap().display();
     let config = format!(
@@ -171,6 +180,15 @@ backend("posts", namespace = "blog", routes = [route("/*")])"#
     assert!(certificate_status(&environment, "blog.apps.test")["issuer"].as_str().unwrap().starts_with("Pebble"));
     assert_eq!(pebble.issued(), 2);
     wait_for("the end of the conditions", || !environment.ok(["status"]).contains("cannot obtain"));
+
+    // The challenge record of this name is an alias for the operator's SPF record.
+    let hostile = "hostile.other.localhost";
+    declare(&environment, &starlark.replace("shop.other.localhost", hostile));
+    environment.ok(["apply", "--yes"]);
+    wait_for(hostile, || certificate_status(&environment, hostile)["state"] == "valid");
+    let config = environment.path("knot/knot.conf");
+    let zone = Command::new("knotc").arg("-c").arg(config).args(["zone-read", "apps.test"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&zone.stdout).contains("v=spf1"), "{zone:?}");
     drop(knot);
     cluster.stop();
 }

@@ -31,7 +31,15 @@ mod tests {
     #[test]
     fn a_team_exhausts_only_its_own_budget() {
         let mut budgets = OrderBudgets::default();
-        let mut granted = |team: &str, now| (0..500).filter(|_| budgets.spend(team, now)).count();
+        let mut granted = |team: &str, now| {
+            let mut count = 0;
+            for _ in 0..500 {
+                if budgets.spend(team, now) {
+                    count += 1;
+                }
+            }
+            count
+        };
         assert_eq!(granted("shop", Timestamp::EPOCH), 100);
         assert_eq!(granted("blog", Timestamp::EPOCH), 100);
         assert_eq!(granted("shop", Timestamp::EPOCH + REFILL_INTERVAL * 3), 3);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use icefield_spec::{Acme, DnsProvider, Revision};
+use icefield_spec::{DnsProvider, Revision};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use tokio::fs;
 use tokio::process::Command;
@@ -17,8 +17,10 @@ use super::plan::WantedCertificate;
 use crate::http::App;
 use crate::monitoring::{ExternalError, secret};
 
-/// The maximum number of concurrent processes.
-const SLOTS: usize = 4;
+/// The maximum number of concurrent processes for the operator's names.
+const OPERATOR_SLOTS: usize = 2;
+/// The maximum number of concurrent processes for the names of all teams.
+const TEAM_SLOTS: usize = 2;
 /// The limit for a process that hangs. Each provider has its own propagation timeout, mostly of a few minutes.
 const TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The variables of the server that lego inherits.
@@ -44,10 +46,10 @@ pub(super) enum LegoError {
 
 /// The locks of lego's working directories. Each keeps its ACME account, because CAs limit registrations.
 #[derive(Default)]
-pub(super) struct Lego([Mutex<()>; SLOTS]);
+pub(super) struct Lego([Mutex<()>; OPERATOR_SLOTS + TEAM_SLOTS]);
 
 impl Lego {
-    /// Orders a certificate for `host`. Returns its chain and key as PEM.
+    /// Orders a certificate. Returns its chain and key as PEM.
     pub(super) async fn obtain(
         &self,
         app: &App,
@@ -57,7 +59,7 @@ impl Lego {
         let host = wanted.name();
         // A name and its wildcard have the same TXT record, so they take turns. No team can delay the operator's names.
         let hash = Revision::of(host.trim_start_matches("*.")).to_u32() as usize;
-        let slot = if wanted.team.is_some() { 2 + hash % (SLOTS - 2) } else { hash % 2 };
+        let slot = if wanted.team.is_some() { OPERATOR_SLOTS + hash % TEAM_SLOTS } else { hash % OPERATOR_SLOTS };
         let _guard = self.0[slot].lock().await;
         let directory = app.monitoring.data.join(format!("lego/{slot}"));
         let certificates = directory.join("certificates");
@@ -71,12 +73,12 @@ impl Lego {
         let request = parameters.serialize_request(&key)?.pem()?;
         fs::write(directory.join("request.pem"), request).await?;
 
-        timeout(TIMEOUT, run(app, &wanted.acme, dns, &directory)).await.map_err(|_| LegoError::Timeout)??;
+        timeout(TIMEOUT, run(app, wanted, dns, &directory)).await.map_err(|_| LegoError::Timeout)??;
         Ok(format!("{}\n{}", read_chain(&certificates).await?.trim_end(), key.serialize_pem()))
     }
 }
 
-async fn run(app: &App, acme: &Acme, dns: &DnsProvider, directory: &Path) -> Result<(), LegoError> {
+async fn run(app: &App, wanted: &WantedCertificate, dns: &DnsProvider, directory: &Path) -> Result<(), LegoError> {
     let mut credentials = BTreeMap::new();
     for (variable, name) in &dns.secret_env {
         let value = secret(app, name).await?;
@@ -87,8 +89,8 @@ async fn run(app: &App, acme: &Acme, dns: &DnsProvider, directory: &Path) -> Res
         "--accept-tos".to_owned(),
         "--path=.".to_owned(),
         "--csr=request.pem".to_owned(),
-        format!("--email={}", acme.email),
-        format!("--server={}", acme.directory),
+        format!("--email={}", wanted.acme.email),
+        format!("--server={}", wanted.acme.directory),
         format!("--dns={}", dns.provider),
     ];
     options.extend(dns.resolvers.iter().map(|resolver| format!("--dns.resolvers={resolver}")));
@@ -102,6 +104,10 @@ async fn run(app: &App, acme: &Acme, dns: &DnsProvider, directory: &Path) -> Res
         lego.arg("run").args(options);
     }
     lego.envs(&dns.env).envs(&credentials).env("SSL_CERT_FILE", std::path::absolute(&app.extras.authorities)?);
+    // A CNAME in a team's zone could point to any TXT record of the operator, which lego would replace and then delete.
+    if wanted.team.is_some() {
+        lego.env("LEGO_DISABLE_CNAME_SUPPORT", "true");
+    }
     let output = lego.output().await.map_err(LegoError::Spawn)?;
     if output.status.success() {
         return Ok(());

@@ -7,7 +7,7 @@ use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::covering_names;
-use icefield_spec::{Acme, Gateway, Name, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{Acme, Gateway, Name, Revision, RouteRejection, ServiceName, ServiceRoute, Timestamp};
 
 use super::record::CertificateRecord;
 
@@ -46,7 +46,8 @@ impl CertificatePlan {
             let version =
                 |secret: &Name| Some(state.secrets.newest(&SecretId { namespace: None, name: secret.clone() })?.0);
             let credentials: Vec<_> = gateway.dns_secrets().map(version).collect();
-            for (host, routes) in routes_by_certificate(spec, name, gateway) {
+            let service_routes = if spec.shared_gateway() == Some(name) { spec.ingress.routes.as_slice() } else { &[] };
+            for (host, routes) in routes_by_certificate(gateway, service_routes) {
                 let secret = Acme::secret_name(name, &host);
                 let owner = routes.iter().find(|(routed, _)| *routed == host).map(|(_, service)| *service);
                 let release = owner.and_then(|owner| state.releases.of(spec.declared_by.get(owner)?).first());
@@ -95,20 +96,31 @@ pub(super) fn certificate_names(gateway: &Gateway) -> BTreeMap<String, String> {
 
 /// Returns the names of a gateway's certificates, each with the host names and services of the application routes that it covers.
 fn routes_by_certificate<'a>(
-    spec: &'a Spec,
-    name: &ServiceName,
     gateway: &Gateway,
+    service_routes: &'a [ServiceRoute],
 ) -> BTreeMap<String, Vec<(&'a str, &'a ServiceName)>> {
     let names = certificate_names(gateway);
     let mut all: BTreeMap<String, Vec<_>> = names.values().map(|name| (name.clone(), Vec::new())).collect();
-    if spec.shared_gateway() == Some(name) {
-        for route in spec.ingress.routes.iter().filter(|route| route.rejection.is_none()) {
-            if let Some(routes) = names.get(&route.host).and_then(|name| all.get_mut(name)) {
-                routes.push((route.host.as_str(), &route.service));
-            }
+    for route in service_routes.iter().filter(|route| is_on_gateway(route)) {
+        if let Some(routes) = names.get(&route.host).and_then(|name| all.get_mut(name)) {
+            routes.push((route.host.as_str(), &route.service));
         }
     }
     all
+}
+
+/// True if the gateway has the route, if only to respond with 503. A host name without such a route counts as the operator's.
+const fn is_on_gateway(route: &ServiceRoute) -> bool {
+    match &route.rejection {
+        None | Some(RouteRejection::NoSecrets | RouteRejection::NoBackend(_) | RouteRejection::Denied { .. }) => true,
+        Some(
+            RouteRejection::NoGateway
+            | RouteRejection::NotGranted
+            | RouteRejection::HostTaken
+            | RouteRejection::NoWildcardCertificate
+            | RouteRejection::Conflict(_),
+        ) => false,
+    }
 }
 
 impl WantedCertificate {
@@ -174,7 +186,26 @@ impl WantedCertificate {
 
 #[cfg(test)]
 mod tests {
+    use icefield_spec::{Route, RouteAction};
+
     use super::*;
+
+    #[test]
+    fn a_broken_route_keeps_its_certificate_with_its_team() {
+        let routes = vec![Route::new("shop.test/*", RouteAction::Forward(Vec::new()))];
+        let gateway = Gateway { routes, ..Gateway::default() };
+        let route = |service: &str, rejection| ServiceRoute {
+            service: service.parse().unwrap(),
+            host: "shop.test".into(),
+            path: "/*".into(),
+            rejection: Some(rejection),
+        };
+        let declared = [
+            route("blog/web", RouteRejection::NotGranted),
+            route("shop/web", RouteRejection::NoBackend("shop/api".parse().unwrap())),
+        ];
+        assert_eq!(routes_by_certificate(&gateway, &declared)["shop.test"], [("shop.test", &declared[1].service)]);
+    }
 
     #[test]
     fn only_the_newest_valid_certificates_are_kept_without_a_route() {

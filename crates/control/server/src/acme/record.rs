@@ -1,6 +1,6 @@
 //! The secret that holds one certificate and the state of its orders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{Line, SecretValue};
 use icefield_cluster::state::{SecretId, SecretStep};
@@ -85,12 +85,19 @@ impl OrderFailure {
 
 /// Returns the records of all gateways by their secrets; `None` if this server cannot decrypt them.
 pub(super) fn load_all(app: &App, state: &State) -> Option<BTreeMap<Name, CertificateRecord>> {
+    let secrets = state.secrets.with_prefix(&format!("{}-", Acme::SECRET));
+    load(app, state, secrets.into_iter().map(|id| id.name.clone()).collect())
+}
+
+/// Returns the records in those of `secrets` that exist; `None` if this server cannot decrypt them.
+pub(super) fn load(app: &App, state: &State, secrets: BTreeSet<Name>) -> Option<BTreeMap<Name, CertificateRecord>> {
     let key = app.vault.cluster_key(state).ok()?;
-    let load = |id: &SecretId| {
-        let value = key.as_ref()?.open(&id.to_string(), &state.secrets.newest(id)?.1.sealed).ok()?;
-        Some((id.name.clone(), serde_json::from_slice(value.reveal()).ok()?))
+    let decrypt = |name: Name| {
+        let id = SecretId { namespace: None, name };
+        let value = key.as_ref()?.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
+        Some((id.name, serde_json::from_slice(value.reveal()).ok()?))
     };
-    Some(state.secrets.with_prefix(&format!("{}-", Acme::SECRET)).into_iter().filter_map(load).collect())
+    Some(secrets.into_iter().filter_map(decrypt).collect())
 }
 
 pub(super) async fn store(app: &App, secret: &Name, value: &impl Serialize) -> Result<(), AcmeError> {

@@ -1,6 +1,6 @@
 //! The status of the certificates of a gateway, for the API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CertificateState, CertificateStatus, Line};
 use icefield_cluster::State;
@@ -12,14 +12,15 @@ use super::record;
 use crate::http::App;
 use crate::monitoring::secret_certificates;
 
-/// Returns the status of each host name of a gateway. It is empty without TLS, or if this server cannot decrypt secrets.
+/// Returns the status of the `requested` host names of a gateway. It is empty without TLS, or if this server cannot decrypt secrets.
 pub(crate) fn certificate_statuses(
     app: &App,
     state: &State,
     name: &ServiceName,
     gateway: &Gateway,
+    requested: &BTreeSet<String>,
 ) -> BTreeMap<String, CertificateStatus> {
-    let hosts = gateway.hosts().into_iter();
+    let hosts = gateway.hosts().into_iter().filter(|host| requested.contains(*host));
     match &gateway.tls {
         None => BTreeMap::new(),
         Some(GatewayTls::SelfSigned {}) => {
@@ -31,7 +32,7 @@ pub(crate) fn certificate_statuses(
             let sites: Vec<_> = secrets.iter().filter_map(|(_, pem)| SiteCertificate::from_pem(pem).ok()).collect();
             hosts.map(|host| (host.into(), from_secrets(&sites, host, app.clock.now()))).collect()
         }
-        Some(GatewayTls::Acme(_)) => from_records(app, state, name, gateway),
+        Some(GatewayTls::Acme(_)) => from_records(app, state, name, gateway, requested),
     }
 }
 
@@ -56,8 +57,11 @@ fn from_records(
     state: &State,
     name: &ServiceName,
     gateway: &Gateway,
+    requested: &BTreeSet<String>,
 ) -> BTreeMap<String, CertificateStatus> {
-    let Some(records) = record::load_all(app, state) else { return BTreeMap::new() };
+    let names = requested.iter().map(String::as_str).flat_map(covering_names);
+    let secrets = names.map(|host| Acme::secret_name(name, &host)).collect();
+    let Some(records) = record::load(app, state, secrets) else { return BTreeMap::new() };
     let record = |host: &str| records.get(&Acme::secret_name(name, host));
     let now = app.clock.now();
     let status = |(host, wanted): (String, String)| {
@@ -72,5 +76,5 @@ fn from_records(
         let issuer = served.map(|served| Line::from(served.issuer.as_str()).into());
         (host, CertificateStatus { state, issuer, expires: served.map(|served| served.expires), error })
     };
-    certificate_names(gateway).into_iter().map(status).collect()
+    certificate_names(gateway).into_iter().filter(|(host, _)| requested.contains(host)).map(status).collect()
 }

@@ -1,5 +1,6 @@
 //! Tests of the language, evaluated in this process.
 
+mod acme;
 mod common;
 mod documentation;
 mod errors;

@@ -30,7 +30,8 @@ pub(crate) async fn list(
             list.gateway_nodes.remove(name);
             continue;
         }
-        let certificates = may_block(async { certificate_statuses(&app, &read.state, name, gateway) }).await;
+        let hosts = served.iter().map(|route| route.host.clone()).collect();
+        let certificates = may_block(async { certificate_statuses(&app, &read.state, name, gateway, &hosts) }).await;
         // The host name of a rejected route may be another team's.
         for route in served.into_iter().filter(|route| route.rejection.is_none()) {
             route.certificate = certificates.get(&route.host).cloned();
