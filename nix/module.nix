@@ -230,8 +230,8 @@ let
       ++ lib.optionals (mayRun "git") [ 7722 7723 ];
     allowedUDPPorts = lib.optional (mayRun "agent") 7705;
     # VRRP, for floating IPs.
-    extraInputRules = "meta l4proto 112 accept";
-    extraCommands = lib.optionalString (!config.networking.nftables.enable) "ip46tables -A nixos-fw -p 112 -j nixos-fw-accept";
+    extraInputRules = mkIf (mayRun "agent") "meta l4proto 112 accept";
+    extraCommands = mkIf (mayRun "agent" && !config.networking.nftables.enable) "ip46tables -A nixos-fw -p 112 -j nixos-fw-accept";
     allowedTCPPortRanges = lib.optional (mayRun "agent") {
       from = lib.toInt (lib.head dynamicPorts);
       to = lib.toInt (lib.last dynamicPorts);

@@ -37,8 +37,9 @@ let
     "the agent and the rollback timer" = starts "icefield-agent.service" && starts "icefield-rollback.timer";
     "an agent that joins by its seed" = lib.hasInfix "/bin/icefield machine join" config.systemd.services.icefield-agent.script;
     "the program that built it" = lib.hasSuffix "-icefield" config.services.icefield.package.src;
-    "the agent's network tools" = lib.all (tool: lib.hasInfix tool config.systemd.services.icefield-agent.environment.PATH) [ "conntrack" "nftables" "wireguard" ];
+    "the agent's network tools" = lib.all (tool: lib.hasInfix tool config.systemd.services.icefield-agent.environment.PATH) [ "conntrack" "keepalived" "nftables" "wireguard" ];
     "an open cluster network" = lib.elem 7705 firewall.allowedUDPPorts && lib.any (lib.hasPrefix "ice-") firewall.trustedInterfaces;
+    "open VRRP" = lib.hasInfix " 112 " (if config.networking.nftables.enable then firewall.extraInputRules else firewall.extraCommands);
     "open ports" = hasAll [ 22 7701 7702 7703 ] firewall.allowedTCPPorts && lib.elem { from = 20000; to = 31999; } firewall.allowedTCPPortRanges;
   };
 
