@@ -125,6 +125,38 @@ fn check_rejects_invalid_autoscaling() {
 mod platforms {
     use super::*;
 
+    /// Computes for five seconds before it listens, and again once the file in its argument exists.
+    const BUSY_START: &str = r#"
+import os, socket, sys, time
+end = time.time() + 5
+while time.time() < end: pass
+server = socket.create_server((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])))
+while not os.path.exists(sys.argv[1]): time.sleep(0.2)
+while True: pass
+"#;
+
+    #[test]
+    fn cpu_counts_as_load_only_after_the_start() {
+        require::program("python3");
+        let environment = TestEnvironment::new();
+        let program = environment.write("busy.py", BUSY_START);
+        let load = environment.path("load");
+        let text = format!(
+            r#"cluster("c")
+node("n1", cpu = 5, memory = "4GiB")
+telemetry(interval = "1s")
+service("web", run = exec(["/usr/bin/python3", {program:?}, {load:?}]), cpu = "100m", ports = {{"http": dynamic()}},
+    health = tcp("http"), update = rolling(healthy_for = "5s"), replicas = auto(max = 2))"#
+        );
+        let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &text), None);
+        let status =
+            cluster.until("the rollout is done", |status| service(status, "web")["rollout"]["state"] == "done");
+        assert_eq!(service(&status, "web")["desired"], 1, "{}", events(&environment));
+        fs::write(load, "").unwrap();
+        cluster.until("web scales up", |status| service(status, "web")["desired"] == 2);
+        cluster.stop();
+    }
+
     #[test]
     fn after_two_days_the_forecast_scales_up_before_the_peak() {
         require::program("python3");

@@ -1,12 +1,14 @@
 //! The leader's autoscaling state for one service with `auto()`.
 
-use icefield_api::{RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
+use icefield_api::{ReplicaState, RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
 use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
+use icefield_metrics::recorder::Frame;
 use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
-use super::load::{STARTUP_COLUMN, reading, start_seconds, value};
+use super::load::{STARTUP_COLUMN, reading, replica_cpu, start_seconds, value};
+use super::warm_up::WarmUp;
 
 /// The number of consecutive sampling intervals that autoscaling must be blocked before an event reports it.
 const BLOCKED_STEPS: u32 = 3;
@@ -17,6 +19,7 @@ pub(crate) struct Autoscaler {
     /// The CPU size of a replica. Changing it invalidates earlier demand measurements.
     cpu: Cpu,
     meter: Meter,
+    warm_up: WarmUp,
     pub(super) scaler: Scaler,
     pub(super) lessons: LearnedPolicy,
     learned: Option<u32>,
@@ -54,6 +57,7 @@ impl Autoscaler {
             auto: auto.clone(),
             cpu: service.unit.cpu,
             meter,
+            warm_up: WarmUp::default(),
             scaler,
             lessons,
             learned,
@@ -81,19 +85,31 @@ impl Autoscaler {
         self.learned = Some(now);
     }
 
-    /// Makes the scaling decision for one sampling interval from the metrics in `row`; `lacks_metrics` is true if a replica's scrape
-    /// failed. Returns the replica change and any event message.
+    /// Makes the scaling decision for one sampling interval from the service's `row` of `frame`. Returns the replica change and any event
+    /// message.
     pub(super) fn step(
         &mut self,
         service: &Service,
         status: &ServiceStatus,
         (now, step): (u32, u32),
-        (row, lacks_metrics): (&Points, bool),
+        row: &Points,
+        frame: &Frame,
     ) -> (Option<ReplicaChange>, Option<String>) {
         if self.lessons.start == 0 {
             self.lessons.start = value(row, STARTUP_COLUMN, 0).map_or(0, start_seconds);
         }
-        let need = self.meter.need(service, &self.auto.target, &reading(service, &self.auto.target, row, 0));
+        let mut reading = reading(service, &self.auto.target, row, 0);
+        let mut unhealthy = status.desired.saturating_sub(status.healthy);
+        if self.auto.target.cpu.is_some() {
+            for replica in self.warm_up.step(&status.replicas) {
+                let startup_cpu = replica_cpu(frame, &status.name, replica.index).unwrap_or(0.0);
+                reading.cpu = reading.cpu.map(|total| (total - startup_cpu).max(0.0));
+                // Its share of the load is unknown, so it counts as needed.
+                unhealthy += u32::from(replica.state == ReplicaState::Healthy);
+            }
+        }
+        let need = self.meter.need(service, &self.auto.target, &reading);
+        let lacks_metrics = frame.problems.contains_key(&status.name);
         // The sum of the other replicas looks like a load that has fallen.
         let is_partial =
             lacks_metrics && self.auto.target != LoadTarget { cpu: self.auto.target.cpu, ..LoadTarget::default() };
@@ -105,7 +121,6 @@ impl Autoscaler {
             .is_some_and(|rollout| matches!(rollout.state, RolloutState::Progressing | RolloutState::RollingBack));
         let from = self.proposed.unwrap_or(service.replicas);
         self.need = need.map(|need| need.replicas);
-        let unhealthy = status.desired.saturating_sub(status.healthy);
         let seen = Observation {
             now,
             step,

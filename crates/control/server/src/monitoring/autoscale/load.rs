@@ -2,8 +2,8 @@
 
 use icefield_autoscale::{Meter, Reading, Trace, seconds};
 use icefield_metrics::history::{DAY, History, HistoryError, Points};
-use icefield_metrics::recorder::{Subject, slow_column};
-use icefield_spec::{Autoscale, LoadTarget, Service, ServiceName};
+use icefield_metrics::recorder::{Frame, Subject, slow_column};
+use icefield_spec::{Autoscale, LoadTarget, ReplicaIndex, Service, ServiceName};
 
 /// The column with the maximum startup duration per step, in seconds.
 pub(super) const STARTUP_COLUMN: &str = "start_seconds_max";
@@ -11,6 +11,11 @@ pub(super) const STARTUP_COLUMN: &str = "start_seconds_max";
 /// Returns a value of a table; `None` if it was not measured.
 pub(super) fn value(points: &Points, column: &str, row: usize) -> Option<f32> {
     points.columns.get(column)?.get(row).copied().filter(|value| !value.is_nan())
+}
+
+/// Returns a replica's CPU usage in cores; `None` if it was not measured.
+pub(super) fn replica_cpu(frame: &Frame, service: &ServiceName, index: ReplicaIndex) -> Option<f32> {
+    value(frame.rows.get(&Subject::Replica(service, index).key())?, &format!("{index}_cpu"), 0)
 }
 
 /// Returns the measurements of one row that matter for `target`.

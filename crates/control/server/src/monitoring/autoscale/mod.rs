@@ -5,6 +5,7 @@
 mod autoscaler;
 mod load;
 mod view;
+mod warm_up;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub(super) fn decide(
     monitoring: &Monitoring,
     time: Interval,
     (spec, status): (&Spec, &Status),
-    Frame { rows, problems, .. }: &Frame,
+    frame: &Frame,
 ) -> ScalingDecisions {
     let mut autoscalers = monitoring.autoscalers.lock();
     let mut decided = ScalingDecisions::default();
@@ -53,7 +54,8 @@ pub(super) fn decide(
         .retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.matches_service(service)));
     for status in &status.services {
         let Some(service) = spec.services.get(&status.name) else { continue };
-        let (Some(auto), Some(row)) = (&service.autoscale, rows.get(&Subject::Service(&status.name).key())) else {
+        let (Some(auto), Some(row)) = (&service.autoscale, frame.rows.get(&Subject::Service(&status.name).key()))
+        else {
             continue;
         };
         let autoscaler = autoscalers.entry(status.name.clone()).or_insert_with(|| Autoscaler::new(service, auto));
@@ -61,8 +63,7 @@ pub(super) fn decide(
         if service.is_asleep() {
             continue;
         }
-        let measured = (row, problems.contains_key(&status.name));
-        let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
+        let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), row, frame);
         decided.changes.extend(change);
         let note = if decided.notes.len() < MAX_INFO_EVENTS { note } else { None };
         decided.notes.extend(note.map(|note| (EventKind::Scale, format!("service {}", status.name), note)));
