@@ -36,6 +36,21 @@ fn init_writes_a_valid_file_for_each_kind_of_project_and_never_overwrites() {
 }
 
 #[test]
+fn init_warns_of_guesses_and_risks() {
+    let environment = TestEnvironment::new();
+    environment.write("program/.env", "KEY=value");
+    for (directory, name, text, warning) in [
+        ("program", "Procfile", "web: ./serve\nrelease: ./migrate\n", ".env is deployed"),
+        ("compose", "compose.yaml", "services: {a: {image: a, restart: always}, b: {image: b}}", "! b will stay down"),
+        ("flake", "flake.nix", "{ outputs = _: { packages.x.default = import ./.; }; }", "is a guess"),
+    ] {
+        environment.write(&format!("{directory}/{name}"), text);
+        assert_has(&environment.ok(["init", directory]), &[warning]);
+    }
+    assert_has(&environment.ok(["check", "program"]), &["1 service with 1 replica, 1 job"]);
+}
+
+#[test]
 fn dev_serves_the_routes_of_a_file_without_a_gateway() {
     const URL: &str = "http://site.localhost:7780/";
     require::program("python3");

@@ -14,7 +14,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let greeting = "\" + var(\"environment\") + var(\"mark\", default = \"\") + \"";
     let first = anna.commit(&[(
         "icefield.star",
-        &format!("node(\"laptop\", cpu = 1, memory = \"1GiB\")\n{}", declaring(greeting)),
+        &format!("node(\"laptop\", cpu = 1, memory = \"1GiB\")\nnode(\"spare\")\n{}", declaring(greeting)),
     )]);
     assert_has(&anna.push("shop", "-o dry-run main"), &["+ service shop/web", "nothing was changed"]);
     assert_eq!(
@@ -60,6 +60,13 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is rolled back"]);
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
+    assert_has(&anna.ssh(&[], "rollback shop-feature-x").stderr, &["no stack shop-feature-x", "REPOSITORY@BRANCH"]);
+    assert_has(&anna.ssh(&[], "rollback shop@feature/X").stdout, &["✓ shop@feature-x is rolled back"]);
+
+    anna.commit(&[("icefield.star", "node('dev')\nservice('web', run = exec(['true']), restart = 'never')")]);
+    let said = anna.push("shop", "-o dry-run main");
+    assert_has(&said, &["web will stay down after a crash"]);
+    assert!(!said.contains("ignored because"), "{said}");
 
     anna.refused("shop", "-o force :main", "unknown push option");
     anna.refused("shop", ":main :feature/X", "-o confirm");

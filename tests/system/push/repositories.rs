@@ -89,6 +89,22 @@ fn only_the_used_parts_of_a_monorepo_matter() {
     anna.refused("shop", "--no-verify main", "site/logo.png is a Git LFS pointer");
     assert_eq!(revision(), before);
 
+    let padded = anna.ok(&["show", "HEAD:site/logo.png"]) + &" ".repeat(2_000);
+    environment.write("anna/site/padded", &padded);
+    anna.ok(&["config", "-f", ".lfsconfig", "lfs.fetchexclude", "*, site/logo.png,"]);
+    commit_all(&anna);
+    anna.refused("shop", "--no-verify main", "site/padded is a Git LFS pointer");
+    anna.ok(&["config", "-f", ".lfsconfig", "lfs.fetchexclude", "/site/"]);
+    commit_all(&anna);
+    let pushed_revision = || service(&cluster.status(), "shop/web")["revision"].clone();
+    let without_lfs_files = pushed_revision();
+    assert_has(&anna.push("shop", "--no-verify main"), &["leaves out 2 Git LFS files"]);
+    assert_eq!(pushed_revision(), without_lfs_files);
+
+    symlink("../lib", anna.directory.join("site/shared")).unwrap();
+    commit_all(&anna);
+    anna.refused("shop", "--no-verify main", "symlink shared → ../lib points outside directory(");
+
     environment.write("anna/deploy/shared.star", "load('../../etc/passwd', 'app')");
     commit_all(&anna);
     anna.refused("shop", "--no-verify main", "outside the project directory");

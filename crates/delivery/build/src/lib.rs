@@ -8,6 +8,7 @@ mod images;
 pub mod packages;
 mod pipeline;
 pub mod pool_image;
+pub mod symlinks;
 mod volume_key;
 
 pub use images::remove_image_volumes;

@@ -61,9 +61,9 @@ pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{
     BuildJob, BuildSettings, Evaluator, addresses, check_tools, describe_route, push, rollback, routes_of, run_build,
-    sync, team_context,
+    sync, team_context, unknown_stack,
 };
-pub use propose::{Exposure, Proposal, propose};
+pub use propose::{Exposure, Proposal, propose, restart_warning};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use repository::{LockedRepository, stack_of};

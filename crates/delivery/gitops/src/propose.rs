@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
 use icefield_compose::notes::Severity;
-use icefield_spec::{Name, RepositoryName};
+use icefield_spec::{Name, RepositoryName, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::PushError;
@@ -20,6 +20,8 @@ pub enum Proposal {
         found: &'static str,
         /// The text of `icefield.star`.
         starlark: String,
+        /// A guess or a risk that the user should review.
+        warning: Option<String>,
     },
 }
 
@@ -74,29 +76,34 @@ pub fn propose(
     let read = |path: &str| {
         files.read(path).ok_or_else(|| PushError::rejected(format!("{path} must be a text file of at most 1 MiB")))
     };
-    let application = |found, services: String| {
+    let application = |found, services: String, warning: Option<String>| {
         let fleet =
             format!("# For `icefield dev`; a push ignores these two lines.\ncluster(\"{name}\")\nnode(\"dev\")");
-        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}") })
+        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}"), warning })
     };
+    // Unlike a static site, a program does not publish the file, and may need it.
+    let dotenv_warning = has(".env").then(|| {
+        ".env is deployed with the program; to leave it out, write directory(\".\", exclude = [\".env*\"])".to_owned()
+    });
     if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
         return Ok(Proposal::Application {
             found,
             starlark: compose(name, files, std::mem::take(variables), exposure)?,
+            warning: None,
         });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, container(&setup.name("web"), &read(found)?, exposure));
+        return application(found, container(&setup.name("web"), &read(found)?, exposure), None);
     }
     if has("Procfile") {
-        return application("Procfile", procfile(&read("Procfile")?, &setup)?);
+        return application("Procfile", procfile(&read("Procfile")?, &setup)?, dotenv_warning);
     }
     let flake = files.read("flake.nix").unwrap_or_default();
     if flake.contains("nixosConfigurations") {
         return Ok(Proposal::Flake);
     }
     if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
-        return application("package.json", setup.service("web", "npm start", ""));
+        return application("package.json", setup.service("web", "npm start", ""), dotenv_warning);
     }
     // Scripts next to `index.html` are assets of the site, not servers.
     let is_site = has("index.html") && !has("package.json");
@@ -104,20 +111,35 @@ pub fn propose(
         ENTRY_POINTS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
     {
         let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
-        return application(found, setup.with_python_library(server).service("web", &command, ""));
+        return application(found, setup.with_python_library(server).service("web", &command, ""), dotenv_warning);
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure)),
+        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure), None),
         // Last, because it needs Nix on the servers, and a guess.
         None if has_packages(&flake) => {
             let program = flake_program(&flake).unwrap_or(repository.name.as_ref().unwrap_or(name).as_str());
-            application("flake.nix", flake_package(&setup.name("web"), program, exposure))
+            let warning =
+                format!("the program's name is a guess; change it in nix() if the package has no bin/{program}");
+            application("flake.nix", flake_package(&setup.name("web"), program, exposure), Some(warning))
         }
         None => Err(PushError::rejected(
             "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
              packages or nixosConfigurations, a package.json with a start script, app.py or index.html",
         )),
     }
+}
+
+/// Returns a warning about the services that stay down after a crash, which is the default of Compose.
+pub fn restart_warning(spec: &Spec) -> Option<String> {
+    let services = spec.services.iter().filter(|(_, service)| service.unit.restart.attempts == Some(0));
+    let names: Vec<String> = services.map(|(name, _)| name.to_string()).collect();
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{} will stay down after a crash; set restart to \"always\" in icefield.star, or without one in the Compose file",
+        names.join(", ")
+    ))
 }
 
 fn compose(
@@ -206,10 +228,28 @@ fn has_packages(flake: &str) -> bool {
 
 /// Guesses the program of a flake's package, from the attributes that `nix run` uses.
 fn flake_program(flake: &str) -> Option<&str> {
-    ["mainProgram = \"", "pname = \"", "Bin \"", " name = \""].into_iter().find_map(|before| {
-        let (name, _) = flake.split_once(before)?.1.split_once('"')?;
-        (!name.is_empty() && !name.contains('$')).then_some(name)
+    let declared = string_after(flake, "mainProgram").or_else(|| string_after(flake, "pname"));
+    let declared = declared.or_else(|| string_after(flake, "Bin"));
+    let program = declared.or_else(|| string_after(flake, "name").map(without_version))?;
+    (!program.is_empty() && !program.contains('$')).then_some(program)
+}
+
+/// Returns the first string in Nix code that is assigned or passed to `word`. A capitalized word may be the end of a longer name.
+fn string_after<'a>(code: &'a str, word: &str) -> Option<&'a str> {
+    code.match_indices(word).find_map(|(start, _)| {
+        if word.starts_with(char::is_lowercase) && code[..start].ends_with(char::is_alphanumeric) {
+            return None;
+        }
+        let value = code[start + word.len()..].trim_start().trim_start_matches('=').trim_start();
+        let (text, _) = value.strip_prefix('"')?.split_once('"')?;
+        (!text.starts_with('$')).then_some(text)
     })
+}
+
+/// Removes the version from a derivation's name. As in Nix, it starts at the first dash that no letter follows.
+fn without_version(name: &str) -> &str {
+    let dash = name.match_indices('-').find(|(index, _)| !name[index + 1..].starts_with(char::is_alphabetic));
+    dash.map_or(name, |(index, _)| &name[..index])
 }
 
 fn flake_package(name: &str, program: &str, exposure: Exposure) -> String {
@@ -264,9 +304,10 @@ fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
         "release" => format!("job({release},\n{}\n)\n", setup.run(command)),
         name => setup.service(name, command, &after),
     };
-    Some(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
-        .filter(|text| !text.is_empty())
-        .ok_or_else(unreadable)
+    if processes.is_empty() {
+        return Err(unreadable());
+    }
+    Ok(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
 }
 
 /// The parts that all processes of an application share.
@@ -348,5 +389,24 @@ impl<'a> Setup<'a> {
             _ => "\n    env = {\"PYTHONUNBUFFERED\": \"1\"},".to_owned(),
         };
         format!("service({},\n{}{more}{rest}\n)\n", self.name(name), self.run(command))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_program_of_a_flake_is_named_as_by_nix_run() {
+        for (code, expected) in [
+            (r#"{name="hello-1.0";}"#, Some("hello")),
+            (r#"hostname = "a"; name = "my-app-${version}";"#, Some("my-app")),
+            (r#"name = "a"; pname="app-2";"#, Some("app-2")),
+            (r#"pname = "a"; meta.mainProgram = "serve";"#, Some("serve")),
+            (r#"writeShellScriptBin "run" text"#, Some("run")),
+            (r#"pname = "${name}";"#, None),
+        ] {
+            assert_eq!(flake_program(code), expected, "{code}");
+        }
     }
 }

@@ -50,8 +50,12 @@ impl PushOptions {
                         "cannot set variable {name}: it is derived from the branch"
                     )));
                 }
-                ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
-                ["unset", name] => drop(options.variables.insert(name.into(), None)),
+                ["set", name, value] => {
+                    options.variables.insert(name.into(), Some(value.into()));
+                }
+                ["unset", name] => {
+                    options.variables.insert(name.into(), None);
+                }
                 _ => {
                     let known = "dry-run, no-wait, confirm, directory=PATH, set=NAME=VALUE and unset=NAME";
                     return Err(PushError::rejected(format!(

@@ -31,7 +31,8 @@ impl TeamContext {
 pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
         ("cluster(backup)", file.backup.is_some()),
-        ("node()", !file.nodes.is_empty()),
+        // Every file for `icefield dev` has one node, including the generated ones.
+        ("node()", file.nodes.len() > 1),
         ("pool()", !file.pools.is_empty() || !infrastructure.kubernetes.is_empty()),
         ("base()", !file.bases.is_empty()),
         ("namespace()", !file.namespaces.is_empty()),

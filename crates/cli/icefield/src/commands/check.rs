@@ -37,7 +37,11 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
         let daemons = spec.services.values().filter(|service| service.daemon).count() as u64;
         let daemons = if daemons > 0 { format!(" and {}", count(daemons, "daemon")) } else { String::new() };
         let machines: u64 = infrastructure.kubernetes.values().map(|pool| u64::from(pool.count)).sum();
-        let others = [(machines, "Kubernetes machine"), (infrastructure.resources.len() as u64, "Terraform resource")];
+        let others = [
+            (spec.jobs.len() as u64, "job"),
+            (machines, "Kubernetes machine"),
+            (infrastructure.resources.len() as u64, "Terraform resource"),
+        ];
         let others = others
             .map(|(number, noun)| if number > 0 { format!(", {}", count(number, noun)) } else { String::new() })
             .concat();

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_command::paint::style;
 use icefield_command::{CommandError, ROOT_FILE};
+use icefield_compose::compose::FILE_NAMES;
 use icefield_compose::starlark::valid_name;
-use icefield_gitops::{Exposure, Proposal, propose};
+use icefield_gitops::{Exposure, Proposal, propose, restart_warning};
 use icefield_spec::RepositoryName;
 
 use super::import;
@@ -45,15 +46,22 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
     };
     let files = ComposeDirectory::confined(directory.clone());
     let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route)?;
-    let Proposal::Application { found, starlark } = proposal else {
+    let Proposal::Application { found, starlark, warning } = proposal else {
         output::line("found NixOS hosts, which become nodes; to push them as virtual machines, you need no file")?;
         return import::hosts_of_flake(&directory, &file);
     };
     import::write(Some(&file), &starlark)?;
-    Source::generated(&directory, starlark).load().map_err(|error| error.hint("edit it, and run `icefield check`"))?;
+    let evaluated = Source::generated(&directory, starlark)
+        .load()
+        .map_err(|error| error.hint("edit it, and run `icefield check`"))?;
     output::line(&format!("{} found {found}, and wrote {}", style("✓").green(), file.display()))?;
-    if files.into_accessed().iter().any(|path| path.to_string_lossy().contains(".env") && path.exists()) {
+    let mut warnings: Vec<String> = warning.into_iter().chain(restart_warning(&evaluated.spec)).collect();
+    let is_dotenv = |path: &PathBuf| path.to_string_lossy().contains(".env") && path.exists();
+    if FILE_NAMES.contains(&found) && files.into_accessed().iter().any(is_dotenv) {
         let warning = "it may have values from .env files; replace passwords by secret(\"NAME\") before you commit it";
+        warnings.push(warning.to_owned());
+    }
+    for warning in warnings {
         output::line(&format!("{} {warning}", style("!").yellow()))?;
     }
     output::line("next: try it with `icefield dev`, or commit and push it")?;

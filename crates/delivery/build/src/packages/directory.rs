@@ -1,9 +1,12 @@
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 use icefield_cache::{Packages, StorePath};
 use icefield_command::CommandError;
+
+use crate::symlinks;
 
 /// The names excluded from every package: VCS metadata, Python and macOS clutter, and the config files, so that editing the config alone
 /// does not create a new revision.
@@ -33,6 +36,36 @@ pub(super) fn pack(
         wanted
     };
     packages.pack(&top, &mut is_wanted).map_err(|error| failed(&error).hint("skip files with exclude = [\"NAME\"]"))
+}
+
+/// Like [`pack`], but rejects a relative symlink that leaves the directory, because it would dangle on the node. An absolute one names a
+/// file of the node, such as the interpreter of a virtualenv.
+pub(super) fn pack_self_contained(
+    packages: &Packages,
+    base: &Path,
+    path: &str,
+    exclude: &[String],
+    watched: &mut Vec<PathBuf>,
+) -> Result<StorePath, CommandError> {
+    let first_entry = watched.len();
+    let packed = pack(packages, base, path, exclude, watched)?;
+    let top = within(base, path)?;
+    let mut links = BTreeMap::new();
+    for entry in &watched[first_entry..] {
+        if let Ok(link) = entry.strip_prefix(&top)
+            && let Ok(target) = entry.read_link()
+            && target.is_relative()
+        {
+            links.insert(link.to_owned(), target);
+        }
+    }
+    if let Some((link, target)) = links.iter().find(|(link, _)| symlinks::resolve(link, &links).is_none()) {
+        let link = link.display();
+        let message = format!("symlink {link} → {} points outside directory({path:?})", target.display());
+        let hint = format!("pack a directory that also contains its target, or skip it with exclude = [\"/{link}\"]");
+        return Err(CommandError::new(message).hint(hint));
+    }
+    Ok(packed)
 }
 
 /// Packs the single file `path` below `base`.
@@ -123,6 +156,32 @@ mod tests {
         let packages = Packages::open(home.path().join("packages")).unwrap();
         for (path, is_packed) in [(".", true), ("inside", true), ("outside", false), ("outside/keys", false)] {
             assert_eq!(pack(&packages, &project, path, &[], &mut Vec::new()).is_ok(), is_packed, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_relative_symlink_must_stay_in_its_package() {
+        let home = tempfile::tempdir().unwrap();
+        let project = home.path().join("project");
+        std::fs::create_dir_all(project.join("app/lib")).unwrap();
+        std::os::unix::fs::symlink("..", project.join("app/lib/up")).unwrap();
+        let packages = Packages::open(home.path().join("packages")).unwrap();
+        let is_packed = |path: &str, exclude: &[String]| {
+            pack_self_contained(&packages, &project, path, exclude, &mut Vec::new()).is_ok()
+        };
+        let link = project.join("app/link");
+        for (target, is_valid) in [
+            ("lib/up", true),
+            ("/usr/bin/env", true),
+            ("../shared", false),
+            ("../app/lib", false),
+            ("lib/up/..", false),
+        ] {
+            std::os::unix::fs::symlink(target, &link).unwrap();
+            assert_eq!(is_packed("app", &[]), is_valid, "{target}");
+            assert!(is_packed(".", &[]), "{target}");
+            assert!(is_packed("app", &["/link".to_owned()]), "{target}");
+            std::fs::remove_file(&link).unwrap();
         }
     }
 

@@ -49,7 +49,7 @@ pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFail
             None => {
                 let packed = match &**package {
                     Package::Directory { path, exclude } => {
-                        directory::pack(&packages, directory, path, exclude, &mut watched)
+                        directory::pack_self_contained(&packages, directory, path, exclude, &mut watched)
                     }
                     Package::File { path } => directory::pack_file(&packages, directory, path, &mut watched),
                     Package::Download { url, sha256 } => download::pack(&packages, url, sha256.as_deref()),

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use icefield_api::GitUrl;
 use icefield_command::format::count;
 
+use super::tree::PathSet;
 use super::{Checkout, GitModule};
 use crate::fetcher::GitScript;
 use crate::{PushError, remove_tree};
 
 /// The response to a client that uploads Git LFS content, or pushes pointers without saying where the content is.
 pub const NO_LFS_SERVER: &str = "Icefield does not store Git LFS content. Commit the URL of your LFS server (`git config -f .lfsconfig \
-                                 lfs.url URL`), or use `icefield gitops`";
+                                 lfs.url URL`), or use `icefield gitops`. To deploy without those files, commit their paths \
+                                 (`git config -f .lfsconfig lfs.fetchexclude PATH,PATH`), and push with --no-verify";
 
 /// Prints the content for each pointer in `/source`, in the order of their names. `$2` is the config key for the URL. Git LFS verifies the
 /// hashes. It can only fetch the files of a commit, so the script creates one.
@@ -46,10 +48,10 @@ pub(super) struct LfsPointer {
 }
 
 impl LfsPointer {
-    /// The maximum size of a pointer, in bytes.
-    pub(super) const MAX_SIZE: u64 = 1_024;
+    /// The number of bytes at the start of a file in which Git LFS looks for a pointer.
+    pub(super) const HEAD_SIZE: u64 = 1_024;
 
-    /// Parses the file at `path`, and returns `None` if it is no pointer. `.gitattributes` is ignored, because it is often out of date.
+    /// Parses the head of the file at `path`. Returns `None` if it is no pointer. `.gitattributes` is often out of date, and so ignored.
     ///
     /// # Errors
     /// The file begins like a pointer, but is malformed or needs an extension.
@@ -70,6 +72,32 @@ impl LfsPointer {
         }
         Err(PushError::rejected("its Git LFS pointer is malformed or uses an extension; commit the file again"))
     }
+}
+
+/// Deletes the files that a pushed commit names in `lfs.fetchexclude`, and returns the other pointers.
+///
+/// Wildcards match nothing: projects commit `*` to speed up clones, and still need their files in a release.
+pub(super) fn remove_excluded(
+    checkout: &Checkout<'_>,
+    module: &GitModule,
+    pointers: Vec<LfsPointer>,
+) -> Result<Vec<LfsPointer>, PushError> {
+    if pointers.is_empty() || module.url.is_some() {
+        return Ok(pointers);
+    }
+    let settings = module.settings(".lfsconfig")?;
+    let Some(list) = settings.get("lfs.fetchexclude") else { return Ok(pointers) };
+    let paths = list.split(',').map(|path| path.trim().trim_matches('/')).filter(|path| !path.is_empty());
+    let paths = PathSet(paths.map(PathBuf::from).collect());
+    let (excluded, needed): (Vec<_>, Vec<_>) = pointers.into_iter().partition(|pointer| paths.covers(&pointer.path));
+    for pointer in &excluded {
+        fs::remove_file(checkout.root().join(&pointer.path))?;
+    }
+    if let Some(first) = excluded.first() {
+        let files = count(excluded.len() as u64, "Git LFS file");
+        (checkout.notify)(&format!("! lfs.fetchexclude leaves out {files}, such as {}", first.path.display()));
+    }
+    Ok(needed)
 }
 
 /// Fills the files of `pointers` from the server in `.lfsconfig`, or else from the one that `module` was fetched from.

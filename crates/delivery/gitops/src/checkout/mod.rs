@@ -6,13 +6,12 @@
 
 pub(crate) mod lfs;
 mod submodule;
-mod symlinks;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -20,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use icefield_api::{CommitId, GitUrl};
+use icefield_build::symlinks;
 
 use self::lfs::LfsPointer;
 pub(crate) use self::tree::check_tree_size;
@@ -173,6 +173,10 @@ impl<'a> Checkout<'a> {
             pointers.extend(written.map_err(failed)?);
         }
         drop(objects);
+        let pointers = lfs::remove_excluded(self, module, pointers)?;
+        for pointer in &pointers {
+            self.usage.add_file(pointer.size)?;
+        }
         lfs::fetch(self, module, &pointers)?;
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Submodule) {
             if let Some(inner) = self.submodule(module, entry)? {
@@ -203,17 +207,14 @@ impl<'a> Checkout<'a> {
             EntryKind::File { mode } => {
                 let mut file = File::options().write(true).create_new(true).mode(mode).open(destination)?;
                 let size = objects.request(&entry.id)?.ok_or_else(corrupt)?;
-                if size > LfsPointer::MAX_SIZE {
-                    objects.receive(size, &mut file)?;
-                    return Ok(None);
-                }
-                let mut content = Vec::new();
-                objects.receive(size, &mut content)?;
-                if let Some(pointer) = LfsPointer::parse(&entry.path, &content)? {
-                    self.usage.add_file(pointer.size)?;
+                let head = objects.receive_head(size.min(LfsPointer::HEAD_SIZE))?;
+                let remaining = size - head.len() as u64;
+                if let Some(pointer) = LfsPointer::parse(&entry.path, &head)? {
+                    objects.receive(remaining, &mut io::sink())?;
                     return Ok(Some(pointer));
                 }
-                file.write_all(&content)?;
+                file.write_all(&head)?;
+                objects.receive(remaining, &mut file)?;
             }
         }
         Ok(None)

@@ -198,7 +198,14 @@ impl ObjectReader {
         Ok(size.trim().parse().ok())
     }
 
-    /// Copies the requested object to `output`.
+    /// Returns the first `size` bytes of the requested object. [`Self::receive`] must follow.
+    pub(super) fn receive_head(&mut self, size: u64) -> io::Result<Vec<u8>> {
+        let mut head = Vec::new();
+        self.responses.by_ref().take(size).read_to_end(&mut head)?;
+        Ok(head)
+    }
+
+    /// Copies the remaining `size` bytes of the requested object to `output`.
     pub(super) fn receive(&mut self, size: u64, output: &mut dyn Write) -> io::Result<()> {
         io::copy(&mut self.responses.by_ref().take(size), output)?;
         // A line end follows the content, so this also detects truncation.

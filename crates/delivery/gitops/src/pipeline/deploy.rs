@@ -17,11 +17,19 @@ use super::{Pipeline, open_packages};
 use crate::checkout::Checkout;
 use crate::fetcher::Fetcher;
 use crate::receive::DIRECTORY_VARIABLE;
-use crate::{BuildSettings, Deploy, Deployer, Git, GitRequest, LockedRepository, PushError, Session, serve_git};
+use crate::{
+    BuildSettings, Deploy, Deployer, Git, GitRequest, LockedRepository, PushError, Session, restart_warning, serve_git,
+};
 
 /// Serves a git request, deploying the branches that it pushes. Returns the exit code.
 pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 {
     serve_git(session, request, &PushDeployer { session, build_settings })
+}
+
+/// Returns the error for a stack that does not exist, or that the user may not see.
+pub fn unknown_stack(name: &StackName) -> CommandError {
+    CommandError::new(format!("your namespaces have no stack {name}"))
+        .hint("write REPOSITORY for main, and REPOSITORY@BRANCH for another branch; `status` lists your stacks")
 }
 
 /// Applies the previous release of a stack, and moves its branch back. `notify` receives progress messages.
@@ -31,10 +39,17 @@ pub fn rollback(
     name: &StackName,
     notify: &(dyn Fn(&str) + Sync),
 ) -> Result<(), CommandError> {
+    // The namespace of a branch, as in its URL, looks like the name of another team's stack.
+    if !session.can_access(name.team().as_str()) {
+        return Err(unknown_stack(name));
+    }
     let mut kept = LockedRepository::enter(session, &name.repository, |ahead| {
         notify(&format!("… waiting for pushes: {ahead} ahead"))
     })?;
     let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
+    if releases.releases.is_empty() {
+        return Err(unknown_stack(name));
+    }
     let previous = releases
         .previous()
         .ok_or_else(|| CommandError::new(format!("{name} has no earlier release to roll back to")))?;
@@ -149,6 +164,9 @@ impl Pipeline<'_> {
         let stack = Some(Stack { name: name.clone(), commit, variables, withdraws: false });
         let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let plan = self.plan(&request)?;
+        if let Some(warning) = restart_warning(&request.spec) {
+            (self.notify)(&format!("! {warning}"));
+        }
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
         let danger = if options.confirm { None } else { confirmation_reason(name, ends, leaves_data) };

@@ -18,7 +18,7 @@ use icefield_command::CommandError;
 use icefield_lang::TeamContext;
 use icefield_spec::{Spec, StackName};
 
-pub use self::deploy::{push, rollback};
+pub use self::deploy::{push, rollback, unknown_stack};
 pub use self::rollout::addresses;
 pub use self::sync::sync;
 pub use self::urls::{describe_route, routes_of};

@@ -150,8 +150,8 @@ fn shared_paths(directory: &Path, team: Option<TeamContext>, vars: BTreeMap<Stri
     evaluate_isolated(worker, &request).shared_paths
 }
 
-fn write(output: &mut dyn Write, respond: &impl Serialize) -> Result<(), CommandError> {
-    Ok(writeln!(output, "{}", serde_json::to_string(respond).map_err(io::Error::other)?)?)
+fn write(output: &mut dyn Write, response: &impl Serialize) -> Result<(), CommandError> {
+    Ok(writeln!(output, "{}", serde_json::to_string(response).map_err(io::Error::other)?)?)
 }
 
 /// Evaluates the commit's `icefield.star`, or a generated one, and reports which was used.
@@ -184,11 +184,14 @@ fn evaluate(
             let machine = FlakeMachine { namespace, name: &name, configuration: branch.as_str(), policy, applied };
             machine.starlark(&evaluator.project(directory))?
         }
-        Proposal::Application { found, starlark } => {
+        Proposal::Application { found, starlark, warning } => {
             listener.note(&format!(
                 "found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"
             ));
             listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
+            if let Some(warning) = warning {
+                listener.note(&format!("! {warning}"));
+            }
             starlark
         }
     };

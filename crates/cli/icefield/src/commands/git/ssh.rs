@@ -1,14 +1,18 @@
 //! The non-git commands available over SSH.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 
 use clap::{Parser, Subcommand};
+use icefield_api::BranchName;
 use icefield_api::operations::GetReleases;
 use icefield_command::client::applied_spec;
 use icefield_command::rollout::RolloutScope;
 use icefield_command::{CommandError, Reporter as _};
-use icefield_gitops::{BuildSettings, Session, addresses, describe_route, rollback, routes_of};
-use icefield_spec::{ServiceName, StackName};
+use icefield_gitops::{
+    BuildSettings, Session, addresses, describe_route, rollback, routes_of, stack_of, unknown_stack,
+};
+use icefield_spec::{RepositoryName, ServiceName, StackName};
 
 use crate::commands::logs;
 use crate::commands::logs::LogsArgs;
@@ -28,14 +32,27 @@ enum SshCommand {
     /// Shows the status of your stacks
     Status {
         /// Only this one: shop, shop/blog, or shop@staging for a branch
+        #[arg(value_parser = parse_stack)]
         name: Option<StackName>,
     },
     Logs(LogsArgs),
     /// Rolls back to the previous release, and resets the branch to its commit
     Rollback {
         /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
+        #[arg(value_parser = parse_stack)]
         name: StackName,
     },
+}
+
+/// Parses the name of a stack, whose branch may also be spelled as in git: `shop@feature/X`.
+fn parse_stack(text: &str) -> Result<StackName, Box<dyn Error + Send + Sync>> {
+    let parsed = text.parse::<StackName>();
+    if parsed.is_err()
+        && let Some((repository, branch)) = text.split_once('@')
+    {
+        return Ok(stack_of(&repository.parse::<RepositoryName>()?, &branch.parse::<BranchName>()?)?);
+    }
+    Ok(parsed?)
 }
 
 /// Runs a command, and returns the exit code.
@@ -93,7 +110,7 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
         shown.insert(name, blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n"));
     }
     match (shown.is_empty(), only) {
-        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no stack {name}"))),
+        (true, Some(name)) => Err(unknown_stack(name)),
         (true, None) => output::line("You have no stacks yet; deploy a repository with `git push`."),
         (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
     }

@@ -1,14 +1,14 @@
-//! Resolves the symlinks of a checkout without touching the file system.
+//! Resolves the symlinks of a checkout or a package without touching the file system.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 /// Linux's limit on the symlinks followed in one path.
-pub(super) const MAX_SYMLINK_HOPS: usize = 40;
+pub const MAX_SYMLINK_HOPS: usize = 40;
 
-/// Resolves `path` the way Linux does, given the target of each symlink. Returns `None` if it escapes the repository, and `path` itself for
+/// Resolves `path` the way Linux does, given the target of each symlink. Returns `None` if it escapes the tree, and `path` itself for
 /// a loop.
-pub(super) fn resolve(path: &Path, links: &BTreeMap<PathBuf, PathBuf>) -> Option<PathBuf> {
+pub fn resolve(path: &Path, links: &BTreeMap<PathBuf, PathBuf>) -> Option<PathBuf> {
     let mut left: Vec<Component<'_>> = path.components().rev().collect();
     let mut resolved = PathBuf::new();
     let mut hops = 0;
