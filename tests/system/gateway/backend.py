@@ -25,6 +25,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/unread":
             return self.answer(200, "")
+        if self.path == "/busy":
+            time.sleep(75)
         body = self.body()
         if self.path == "/garbage":
             self.wfile.write(b"\x00\x01 no HTTP\r\n\r\n")

@@ -61,8 +61,45 @@ gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.te
     cluster.stop();
 }
 
+#[test]
+fn a_worker_that_keeps_dying_is_reported_as_a_crash_loop() {
+    require::programs(&["curl"]);
+    let environment = TestEnvironment::new();
+    let cluster = DevCluster::start(&environment, &declare(&environment, GATEWAY), None);
+    // The supervisor absorbs the first two crashes.
+    for restarts in [0, 0, 0, 1, 2] {
+        cluster.until("the gateway runs", |status| {
+            service(status, "public")["replicas"][0]["restarts"] == restarts && all_healthy(status)
+        });
+        let gateway = Ingress::of(&cluster, "public");
+        wait_for("a worker that serves", || gateway.curl("http://a.test/", &[]).status == 200);
+        let worker = gateway.workers()[0];
+        kill(&worker.into());
+        wait_for("its end", || !gateway.workers().contains(&worker));
+    }
+    cluster.until("it is reported", |status| status["conditions"].to_string().contains("public is in a crash loop"));
+    wait_for("the reason", || environment.ok(["logs", "public"]).contains("the worker keeps exiting"));
+    cluster.stop();
+}
+
 mod platforms {
     use super::*;
+
+    #[test]
+    fn an_upload_through_gateway_and_mesh_waits_over_a_minute_for_a_busy_replica() {
+        require::programs(&["curl"]);
+        let environment = TestEnvironment::new();
+        let proxies = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "api", timeout = "5m")])
+mesh()"#;
+        let cluster = DevCluster::start(&environment, &declare(&environment, proxies), None);
+        let gateway = Ingress::of(&cluster, "public");
+        wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
+        // It must fill the socket buffers of all hops.
+        let size: usize = 64 << 20;
+        let upload = format!("@{}", environment.write("upload", &"x".repeat(size)).display());
+        assert_eq!(gateway.curl("http://a.test/busy", &["-m", "150", "--data-binary", &upload]).seen()["body"], size);
+        cluster.stop();
+    }
 
     #[test]
     fn no_request_fails_while_routes_replicas_and_the_proxy_change() {

@@ -89,6 +89,39 @@ mod platforms {
     use super::*;
 
     #[test]
+    fn a_connection_that_opens_as_the_service_falls_asleep_stays_open() {
+        let environment = TestEnvironment::new();
+        let cluster = DevCluster::start(&environment, &declare_services(&environment, ""), None);
+        let gateway = Ingress::of(&cluster, "public");
+        let is_delisted = || cluster.get("/v1/services/app/endpoints").is_some_and(|list| !list.contains("address"));
+        let is_scaled_down = || service(&cluster.status(), "app")["desired"] == 0;
+        gateway.curl("http://a.test/", &[]).seen();
+        for has_begun in [&is_delisted as &dyn Fn() -> bool, &is_scaled_down] {
+            wait_for("it to fall asleep", has_begun);
+            let mut websocket = gateway.websocket();
+            // Another service wakes and falls asleep in the meantime.
+            gateway.curl("http://late.test/", &[]).seen();
+            until_asleep(&cluster, &["late"]);
+            assert_eq!(talk(&mut websocket, "still here\n", "\n"), "STILL HERE\n");
+        }
+        cluster.stop();
+    }
+
+    #[test]
+    fn waking_counts_against_the_timeout_of_the_client_but_not_of_the_route() {
+        let environment = TestEnvironment::new();
+        let more = r#"lazy("slow", "sleep 6", ports = {"http": dynamic()})
+gateway("hasty", on = {"role": "edge"}, http = dynamic(), routes = [route("/*", to = "slow", timeout = "3s")])"#;
+        let cluster = DevCluster::start(&environment, &declare_services(&environment, more), None);
+        let gateway = Ingress::of(&cluster, "hasty");
+        until_asleep(&cluster, &["slow"]);
+        assert_eq!(gateway.curl("http://a.test/", &["-H", "X-Request-Timeout-Ms: 100"]).status, 504);
+        assert_eq!(gateway.curl("http://a.test/", &["-d", "order"]).seen()["headers"]["x-request-timeout-ms"], "3000");
+        assert_eq!(gateway.curl("http://a.test/slow", &[]).status, 504);
+        cluster.stop();
+    }
+
+    #[test]
     fn no_request_is_lost_while_a_meshed_service_falls_asleep_and_jobs_wake_it() {
         let environment = TestEnvironment::new();
         let more = r#"mesh()

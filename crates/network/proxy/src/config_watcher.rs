@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -15,6 +16,7 @@ use tokio::runtime::Handle;
 use crate::ProxyFiles;
 use crate::certificates::Certificates;
 use crate::directory::ReplicaRegistry;
+use crate::http::{Users, UsersBySecret};
 use crate::limits::RateLimiter;
 use crate::mesh::{Identities, MeshTable};
 use crate::table::{CurrentTable, Table};
@@ -44,6 +46,7 @@ pub(crate) struct ConfigWatcher {
     config: ProxyConfig,
     stamp: Option<FileStamp>,
     certificates: Arc<Certificates>,
+    users: UsersBySecret,
     rates: Arc<RateLimiter>,
     identities: Arc<Identities>,
     directory: ReplicaRegistry,
@@ -52,21 +55,25 @@ pub(crate) struct ConfigWatcher {
 }
 
 impl ConfigWatcher {
-    /// Loads the files, and starts the thread that watches them.
-    pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<CurrentTable> {
+    /// Loads the files, and starts the thread that watches them. It ends only if it panics.
+    pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<(CurrentTable, JoinHandle<()>)> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
         let events = events.filter(|events| watch(events, files));
         let stamp = FileStamp::of(&files.config);
         let config = read_config(&files.config)?;
         let certificates = Arc::new(Certificates::of(&config));
         let identities = Arc::new(Identities::of(&config));
-        let (rates, directory) = Default::default();
+        let users = Users::by_secret(&config);
+        let rates = Arc::default();
+        let directory = ReplicaRegistry::default();
         let mut watcher =
-            Self { files: files.clone(), config, stamp, certificates, rates, identities, directory, runtime };
+            Self { files: files.clone(), config, stamp, certificates, users, rates, identities, directory, runtime };
         let table = CurrentTable::new(watcher.next_table());
         let current = table.clone();
-        std::thread::Builder::new().name("follower".into()).spawn(move || watcher.run(events.as_ref(), &current))?;
-        Ok(table)
+        let thread = std::thread::Builder::new()
+            .name("follower".into())
+            .spawn(move || watcher.run(events.as_ref(), &current))?;
+        Ok((table, thread))
     }
 
     #[tracing::instrument(name = "config_watcher", skip_all)]
@@ -102,6 +109,7 @@ impl ConfigWatcher {
                 }
                 self.identities = Arc::new(Identities::of(&config));
                 self.certificates = Arc::new(Certificates::of(&config));
+                self.users = Users::by_secret(&config);
                 self.config = config;
             }
             Err(error) => tracing::warn!("keeping the current routes: {error}"),
@@ -114,7 +122,7 @@ impl ConfigWatcher {
         self.directory.begin(&self.files.endpoints, &services, self.config.zone.as_deref());
         let certificates = Arc::clone(&self.certificates);
         let rates = Arc::clone(&self.rates);
-        let mut table = Table::new(&self.config, certificates, rates, |backend| {
+        let mut table = Table::new(&self.config, &self.users, certificates, rates, |backend| {
             self.directory.balancer(backend, self.config.on_demand.contains(&backend.service))
         });
         if let Some(mesh) = &self.config.mesh {

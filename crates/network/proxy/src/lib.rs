@@ -25,6 +25,7 @@ mod balancer;
 mod certificates;
 mod config_watcher;
 mod directory;
+mod half_close;
 mod handover;
 mod http;
 mod limits;
@@ -40,6 +41,7 @@ mod stream;
 mod supervisor;
 mod table;
 mod worker;
+mod worker_crashes;
 
 use std::path::PathBuf;
 

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use icefield_spec::{DemandReport, ServiceName, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::balancer::Balancer;
-use crate::replica::Load;
+use crate::replica::{Load, Replica};
 use crate::table::CurrentTable;
 
 /// The maximum number of requests and connections that wait for one backend.
@@ -29,6 +31,8 @@ static NEW_DEMAND: Notify = Notify::const_new();
 pub(crate) struct OnDemandBackend {
     service: ServiceName,
     replicas: watch::Sender<Balancer>,
+    /// The replicas that are no longer listed, but may have open requests.
+    delisted: Mutex<Vec<Weak<Replica>>>,
     /// The permits for held requests.
     queue: Semaphore,
     /// True if a request has come since the last report.
@@ -42,6 +46,7 @@ impl OnDemandBackend {
         Self {
             service,
             replicas: watch::Sender::default(),
+            delisted: Mutex::default(),
             queue: Semaphore::new(MAX_HELD),
             is_requested: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
@@ -50,7 +55,11 @@ impl OnDemandBackend {
 
     /// Sets the healthy replicas. If there are any, the held requests proceed.
     pub(crate) fn set_replicas(&self, replicas: Balancer) {
-        self.replicas.send_replace(replicas);
+        let listed: BTreeSet<_> = replicas.replicas().map(|replica| replica.address).collect();
+        let mut delisted = self.delisted.lock();
+        let before = self.replicas.send_replace(replicas);
+        delisted.retain(|replica| replica.strong_count() > 0);
+        delisted.extend(before.replicas().filter(|replica| !listed.contains(&replica.address)).map(Arc::downgrade));
     }
 
     pub(crate) fn record_request(&self) {
@@ -66,9 +75,14 @@ impl OnDemandBackend {
 
     /// Returns true if a request has come since the last call, or is still open.
     fn take_demand(&self) -> bool {
-        let has_demand = self.is_requested.swap(false, Relaxed) || self.held() > 0 || self.replicas.borrow().load() > 0;
+        let has_demand = self.is_requested.swap(false, Relaxed) || self.held() > 0 || self.has_open_requests();
         self.is_reported.store(has_demand, Relaxed);
         has_demand
+    }
+
+    fn has_open_requests(&self) -> bool {
+        let delisted = self.delisted.lock();
+        self.replicas.borrow().load() > 0 || delisted.iter().filter_map(Weak::upgrade).any(|replica| replica.load() > 0)
     }
 }
 
@@ -122,13 +136,10 @@ fn requested_services(table: &CurrentTable) -> BTreeSet<ServiceName> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::task::{JoinSet, yield_now};
 
     use super::*;
     use crate::balancer::Candidate;
-    use crate::replica::Replica;
 
     #[tokio::test]
     async fn a_bounded_number_of_requests_wait_and_count_as_demand_until_they_end() {
@@ -149,6 +160,8 @@ mod tests {
         backend.set_replicas(Balancer::of([Candidate { replica, weight: 1, is_near: true }]));
         let open = held.join_all().await;
         assert!(open.iter().all(Option::is_some) && backend.take_demand());
+        backend.set_replicas(Balancer::default());
+        assert!(backend.take_demand(), "the replica is delisted, but still serves them");
         drop(open);
         assert!(!backend.take_demand());
     }

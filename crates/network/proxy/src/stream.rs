@@ -14,7 +14,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
 use crate::balancer::MAX_ATTEMPTS;
+use crate::half_close;
 use crate::limits::Slot;
+use crate::listener::allow_backpressure;
 use crate::on_demand::HeldRequest;
 use crate::replica::Load;
 use crate::worker::Proxy;
@@ -28,7 +30,12 @@ const MAX_PACKET: usize = 1 << 16;
 pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: TcpStream, slot: Slot) {
     let start = Instant::now();
     let Some((load, mut replica)) = connect(&proxy, &port, slot.address).await else { return };
-    let bytes = tokio::io::copy_bidirectional(&mut client, &mut replica).await.map_or(0, |(_, down)| down);
+    let timeout = proxy.table().streams.get(&*port).and_then(|(_, balancer)| half_close::timeout_for(balancer));
+    allow_backpressure(&replica);
+    let bytes = tokio::select! {
+        bytes = half_close::relay(&mut client, &mut replica, timeout) => bytes,
+        _ = load.0.node_down.wait() => 0,
+    };
     if proxy.table().gateway.access_log {
         let client = slot.address;
         let to = load.0.address;

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use icefield_spec::{Gateway, ProxyConfig};
 use tokio::process::{Child, Command};
@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::config_watcher::{FileStamp, read_config};
 use crate::listener::{Listener, ListeningPort};
+use crate::worker_crashes::WorkerCrashes;
 use crate::{ProxyFiles, handover};
 
 /// The running executable. It stays the same when an upgrade replaces the file.
@@ -57,7 +58,7 @@ struct Supervisor {
 /// If `node_address` is a loopback address, the proxy listens only there, because several nodes share the machine.
 ///
 /// # Errors
-/// A port is taken, or no worker can be started.
+/// A port is taken, no worker can be started, or the workers keep crashing.
 pub fn supervise(
     files: &ProxyFiles,
     node_address: &str,
@@ -90,6 +91,7 @@ impl Supervisor {
         let first = read_config(&files.config)?;
         self.open_local_ports(&first);
         let mut version = first.version;
+        let mut crashes = WorkerCrashes::load();
         let mut worker = self.start(SELF_EXE)?;
         loop {
             tokio::select! {
@@ -98,9 +100,14 @@ impl Supervisor {
                 _ = interrupt.recv() => break,
                 _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
                 status = worker.process.wait() => {
-                    tracing::warn!("the worker exited ({}); restarting it", status?);
-                    // A crash-looping worker must not use a whole CPU.
-                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    let status = status?;
+                    crashes.record(SystemTime::now());
+                    if crashes.is_loop() {
+                        crashes.save();
+                        let hint = "if it runs out of memory, raise the proxy's `memory`";
+                        return Err(io::Error::other(format!("the worker keeps exiting ({status}); {hint}")));
+                    }
+                    tracing::warn!("the worker exited ({status}); restarting it");
                     worker = self.start(&self.program).or_else(|_| self.start(SELF_EXE))?;
                 }
                 Some(_) = self.draining.join_next() => {}

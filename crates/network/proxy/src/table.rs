@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::balancer::Balancer;
 use crate::certificates::Certificates;
-use crate::http::{Users, cookie_name};
+use crate::http::{Users, UsersBySecret, cookie_name};
 use crate::limits::RateLimiter;
 use crate::mesh::MeshTable;
 use crate::on_demand::OnDemandBackend;
@@ -43,7 +43,7 @@ pub(crate) struct Rule {
     pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
     /// True if any route to one of its services requires a login or an allowed address, which a smuggled request would bypass.
-    pub(crate) backend_requires_auth: bool,
+    pub(crate) has_restricted_backend: bool,
     /// The name of the cookie for sticky sessions.
     pub(crate) cookie_name: String,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
@@ -52,7 +52,7 @@ pub(crate) struct Rule {
 
 /// A [`RouteAuth`] with its references resolved.
 pub(crate) enum Auth {
-    Basic(Users),
+    Basic(Arc<Users>),
     Forward { balancer: Balancer, path: String, headers: Vec<HeaderName> },
 }
 
@@ -95,22 +95,18 @@ impl Table {
     /// Creates a table. `replicas` returns the healthy replicas of a backend.
     pub(crate) fn new(
         config: &ProxyConfig,
+        users: &UsersBySecret,
         certificates: Arc<Certificates>,
         rates: Arc<RateLimiter>,
         mut replicas: impl FnMut(&Backend) -> Balancer,
     ) -> Self {
         let mut balancer = |to: &[Backend]| Balancer::weighted(to.iter().map(|to| (to.weight, replicas(to))));
         let mut rules: HashMap<String, Vec<Arc<Rule>>> = HashMap::new();
-        let guarded = config.gateway.routes.iter().filter(|route| route.is_restricted());
-        let guarded: HashSet<_> = guarded.flat_map(Route::backends).map(|to| &to.service).collect();
-        // A copy for each route would let one tenant exhaust the gateway's memory.
-        let mut users = HashMap::new();
+        let restricted = config.gateway.routes.iter().filter(|route| route.is_restricted());
+        let restricted: HashSet<_> = restricted.flat_map(Route::backends).map(|to| &to.service).collect();
         for route in &config.gateway.routes {
             let auth = route.auth.as_ref().map(|auth| match auth {
-                RouteAuth::Basic { secret } => {
-                    let text = config.secrets.get(secret).map_or("", String::as_str);
-                    Auth::Basic(users.entry(secret).or_insert_with(|| Users::of(text)).clone())
-                }
+                RouteAuth::Basic { secret } => Auth::Basic(users.get(secret).cloned().unwrap_or_default()),
                 RouteAuth::Forward { to, path, headers } => Auth::Forward {
                     balancer: balancer(std::slice::from_ref(to)),
                     path: path.clone(),
@@ -130,7 +126,7 @@ impl Table {
                 key: BuildHasherDefault::<DefaultHasher>::new().hash_one((route.pattern(), rate)),
                 balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },
                 auth,
-                backend_requires_auth: backends.iter().any(|to| guarded.contains(&to.service)),
+                has_restricted_backend: backends.iter().any(|to| restricted.contains(&to.service)),
                 cookie_name: cookie_name(backends),
                 request_headers: route.request_headers.iter().filter_map(header).collect(),
                 response_headers: route.response_headers.iter().filter_map(header).collect(),
@@ -169,13 +165,34 @@ mod tests {
     use super::*;
 
     #[test]
+    fn routes_and_tables_share_the_users_of_a_secret() {
+        let route = |path: &str, secret: &str| Route {
+            auth: Some(RouteAuth::Basic { secret: secret.parse().unwrap() }),
+            ..Route::new(path, RouteAction::Forward(Vec::new()))
+        };
+        let routes = vec![route("/a", "staff"), route("/b", "staff"), route("/c", "guests"), route("/d", "deleted")];
+        let config = ProxyConfig {
+            gateway: Arc::new(Gateway { routes, ..Gateway::default() }),
+            secrets: ["staff", "guests"].map(|name| (name.parse().unwrap(), format!("{name}:password"))).into(),
+            ..ProxyConfig::default()
+        };
+        let users = Users::by_secret(&config);
+        let [first, others @ ..] = ["/a", "/b", "/c", "/d"].map(|path| {
+            let table = Table::new(&config, &users, Arc::default(), Arc::default(), |_| Balancer::default());
+            let Some(Auth::Basic(own)) = &table.find("a.org", path).unwrap().auth else { panic!("{path} is open") };
+            Arc::clone(own)
+        });
+        assert_eq!(others.map(|other| Arc::ptr_eq(&first, &other)), [true, false, false]);
+    }
+
+    #[test]
     fn the_most_specific_route_is_taken() {
         let patterns =
             ["/*", "/ping", "a.org", "a.org/api/*", "a.org/api/v2/*", "a.org/api", "*.a.org/x/*", "b.a.org/y"];
         let routes = patterns.map(|pattern| Route::new(pattern, RouteAction::Forward(Vec::new()))).into();
         let config =
             ProxyConfig { gateway: Arc::new(Gateway { routes, ..Gateway::default() }), ..ProxyConfig::default() };
-        let table = Table::new(&config, Arc::default(), Arc::default(), |_| Balancer::default());
+        let table = Table::new(&config, &UsersBySecret::new(), Arc::default(), Arc::default(), |_| Balancer::default());
         for (host, path, pattern) in [
             ("a.org", "/ping", "a.org/*"),
             ("a.org", "/api", "a.org/api"),

@@ -97,7 +97,7 @@ impl Proxy {
 /// log to `log`, and keeps a self-signed certificate in the working directory. With a `memory` limit, it sheds load to stay below it.
 ///
 /// # Errors
-/// There is no supervisor, or the first configuration cannot be read.
+/// There is no supervisor, the first configuration cannot be read, or the task of a port has panicked.
 pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 'static) -> io::Result<()> {
     let listeners = handover::receive(io::stdin())?;
     let mut runtime = match std::thread::available_parallelism().map_or(1, usize::from) {
@@ -105,7 +105,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = runtime.max_blocking_threads(BLOCKING_THREADS).enable_all().build()?;
-    let table = ConfigWatcher::start(files, runtime.handle().clone())?;
+    let (table, config_watcher) = ConfigWatcher::start(files, runtime.handle().clone())?;
     let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
     let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());
     let proxy = Arc::new(Proxy {
@@ -125,13 +125,17 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         let proxy = Arc::clone(&proxy);
         std::thread::Builder::new().name("overload".into()).spawn(move || overload::shed(&proxy, &tasks, limit))?;
     }
-    let result = runtime.block_on(serve(&proxy, listeners));
+    let result = runtime.block_on(serve(&proxy, listeners, config_watcher));
     proxy.log.flush();
     result
 }
 
 #[tracing::instrument(name = "proxy_worker", skip_all, fields(pid = std::process::id()))]
-async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
+async fn serve(
+    proxy: &Arc<Proxy>,
+    listeners: Vec<Listener>,
+    config_watcher: std::thread::JoinHandle<()>,
+) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut accepting = JoinSet::new();
@@ -155,7 +159,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         };
     }
     handover::signal(io::stdin())?;
-    tokio::spawn(send_heartbeats(Arc::clone(proxy)));
+    tokio::spawn(send_heartbeats(Arc::clone(proxy), config_watcher));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
         let _ = handover::wait(io::stdin());
@@ -165,6 +169,8 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         () = proxy.until_draining() => {}
+        // The port would stay open and pass the health check, with nobody serving it.
+        Some(Err(panic)) = accepting.join_next() => return Err(io::Error::other(panic)),
     }
     proxy.draining.send_replace(true);
     accepting.shutdown().await;
@@ -178,8 +184,9 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     Ok(())
 }
 
-async fn send_heartbeats(proxy: Arc<Proxy>) {
-    loop {
+async fn send_heartbeats(proxy: Arc<Proxy>, config_watcher: std::thread::JoinHandle<()>) {
+    // A worker whose routes are no longer updated must be replaced, too.
+    while !config_watcher.is_finished() {
         // Each request needs these locks, so a worker in which one is stuck counts as hung, too.
         let _ = (proxy.table(), proxy.connections.is_empty());
         handover::send_heartbeat(io::stdin());

@@ -275,6 +275,43 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
     }
 
     #[test]
+    fn idle_postgres_keeps_its_data_and_wakes_for_its_clients() {
+        let cluster = LibraryCluster::install(&[], &["postgres"]);
+        let operator = cluster.operator();
+        let address = cluster.main.address();
+        operator.run("printf sesame | icefield secret set db-password");
+        // The client connects only once, so the database must be ready before it starts.
+        cluster.apply(
+            r#"
+db = postgres("db", image = image, idle = "1s", backup = False)
+serve = "/usr/lib/postgresql/*/bin/psql $$URL -qAtc 'CREATE TABLE IF NOT EXISTS orders (id int); TABLE orders' > /tmp/index.html"
+service("client", run = container(image, ["sh", "-c", serve + " && exec httpd -f -p 8000 -h /tmp"]), env = {"URL": db.url},
+    replicas = auto(min = 0, idle = "1s"), ports = {"http": 8000}, health = tcp("http"), uses = ["db"], after = ["db"],
+    restart = "never", stop_grace = "1s", update = rolling(healthy_for = "1s"))
+gateway("public", routes = [route("/*", to = "client"), route("6432/tcp", to = "db")])"#,
+        );
+        let run_while_asleep = |command: &str| {
+            wait_for("the database to sleep", || {
+                let status: Value = serde_json::from_str(&operator.try_run("icefield status --json")?).unwrap();
+                let services = status["services"].as_array().unwrap();
+                let mut lazy = services.iter().filter(|service| service["name"] != "public");
+                let is_asleep = |service: &Value| service["replicas"].as_array().is_none_or(Vec::is_empty);
+                if !lazy.all(is_asleep) {
+                    return Err(status.to_string());
+                }
+                operator.try_run("test -z \"$(grep -sx postgres /proc/[0-9]*/comm)\"")
+            });
+            operator.run(command)
+        };
+        let psql = format!("/usr/lib/postgresql/*/bin/psql postgresql://app:sesame@{address}:6432/app -qAt");
+
+        // The silent session outlasts the idle timeout.
+        run_while_asleep(&format!("{psql} -c 'SELECT pg_sleep(15); INSERT INTO orders VALUES (42)'"));
+        assert_eq!(run_while_asleep(&format!("{psql} -c 'TABLE orders'")), "42\n");
+        assert_eq!(run_while_asleep(&format!("curl -fsS http://{address}/")), "42\n");
+    }
+
+    #[test]
     fn single_stores_need_their_passwords_and_are_restored() {
         require::programs(&["valkey-server", "valkey-cli", "weed"]);
         let cluster = LibraryCluster::install(&["n1"], &["postgres", "valkey", "weed"]);

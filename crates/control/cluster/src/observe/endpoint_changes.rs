@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ServiceName, Timestamp};
 use imbl::ordmap::DiffItem;
 
 use super::{NodeObservation, Observations};
@@ -36,6 +36,20 @@ impl ChangedServices {
 }
 
 impl Observations {
+    /// Withdraws the endpoints of `services`, and restores those of all others.
+    pub(crate) fn set_delisted(&mut self, services: BTreeSet<ServiceName>, now: Timestamp) {
+        if services != self.delisted {
+            self.changed.services.extend(services.symmetric_difference(&self.delisted).cloned());
+            self.delisted = services;
+            self.bump_index(now);
+        }
+    }
+
+    /// Returns true if the service's endpoints are withdrawn, because it is about to scale to zero.
+    pub(crate) fn is_delisted(&self, service: &ServiceName) -> bool {
+        self.delisted.contains(service)
+    }
+
     /// Returns the services whose endpoints may differ from those at the last call, when the state was `before`; `None` for all.
     pub fn take_changed_services(&mut self, before: &State, after: &State) -> Option<BTreeSet<ServiceName>> {
         let ChangedServices { mut services, mut nodes, is_all } = std::mem::take(&mut self.changed);

@@ -2,12 +2,12 @@ mod findings;
 mod heartbeat_age;
 mod relayed_liveness;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{Alive, Condition, EventKind, Heartbeat, Line, ReplicaReport, ReplicaState, VolumeInventory};
 use icefield_placement::{Exclusion, ReplicaId, Unplaced};
-use icefield_spec::{Millis, Name, Timestamp};
+use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
 pub use self::findings::FindingSource;
 use self::relayed_liveness::Session;
@@ -47,6 +47,8 @@ pub struct Observations {
     sessions: BTreeMap<u64, Session>,
     pub(crate) reachability: Reachability,
     pub(crate) changed: ChangedServices,
+    /// The idle services that are about to scale to zero, and already have no endpoints.
+    pub(super) delisted: BTreeSet<ServiceName>,
     pub(crate) returns: super::ReconnectRate,
     health: Health,
     unplaced: BTreeMap<ReplicaId, Arc<Vec<Exclusion>>>,
@@ -87,6 +89,7 @@ impl Observations {
             sessions: BTreeMap::new(),
             reachability: Reachability::default(),
             changed: ChangedServices::default(),
+            delisted: BTreeSet::new(),
             returns: super::ReconnectRate::default(),
             health: Health::default(),
             unplaced: BTreeMap::new(),

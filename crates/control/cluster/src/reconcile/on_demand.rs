@@ -3,16 +3,19 @@
 //! A service is *needed* while a gateway reports requests for it, while it rolls out or is backed up, and while a running service or job
 //! `uses` it. It stays awake for its idle timeout after that, and so does everything that it uses. The timers are not replicated: a new
 //! leader restarts them.
+//!
+//! An idle service is first *delisted*: it keeps running without endpoints, so gateways hold new requests. It stops only once they have had
+//! time to report those that got through. Any demand lists it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{ReplicaState, ScaleReason};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Millis, ServiceName, Spec, Timestamp, Unit};
+use icefield_spec::{DemandReport, Millis, Name, ServiceName, Spec, Timestamp, Unit};
 
 use super::backups::{BackupAgenda, busy_services};
-use crate::observe::Observations;
+use crate::observe::{Observations, is_healthy};
 use crate::state::ReplicaChange;
 use crate::{Command, State, view};
 
@@ -29,6 +32,10 @@ pub(super) struct IdleTimers {
     deadlines: BTreeMap<ServiceName, Timestamp>,
     /// The time since which each needed service has waited for those that it uses.
     waiting_since: BTreeMap<ServiceName, Timestamp>,
+    /// The time since which each idle service has been delisted.
+    delisted_since: BTreeMap<ServiceName, Timestamp>,
+    /// The replicas of sleeping services that their nodes still report as healthy. Waking now would list them as they stop.
+    stopping: BTreeMap<ServiceName, Vec<(ReplicaId, Name)>>,
 }
 
 /// The services that scale to zero, and their callers.
@@ -57,6 +64,7 @@ impl IdleTimers {
             self.load(spec, now);
         }
         if self.graph.idle_timeouts.is_empty() {
+            self.delisted_since.clear();
             return None;
         }
         let backed_up = busy_services(state, backups, now);
@@ -69,20 +77,57 @@ impl IdleTimers {
         let awake = self.graph.reachable(unexpired.map(|(name, _)| name).collect());
         self.waiting_since.retain(|name, _| awake.contains(name) && state.is_asleep(name));
 
+        self.stopping.retain(|name, replicas| {
+            replicas.retain(|(replica, node)| {
+                state.is_available(node) && seen.report(node.as_str(), replica).is_some_and(is_healthy)
+            });
+            state.is_asleep(name) && !replicas.is_empty()
+        });
+
         let mut changes = Vec::new();
-        for (name, &idle) in self.graph.idle_timeouts.iter().filter(|(name, _)| state.scales.get(name).is_none()) {
-            let Some(service) = spec.services.get(name) else { continue };
-            let from = service.replicas;
-            if from > 0 && !awake.contains(name) {
-                changes.push(ReplicaChange { service: name.clone(), from, to: 0, reason: ScaleReason::Idle { idle } });
-            } else if from == 0 && awake.contains(name) {
+        let mut idle = BTreeSet::new();
+        for name in self.graph.idle_timeouts.keys().filter(|name| state.scales.get(name).is_none()) {
+            let is_asleep = state.is_asleep(name);
+            if !is_asleep && !awake.contains(name) {
+                idle.insert(name);
+            } else if is_asleep && awake.contains(name) {
                 let since = *self.waiting_since.entry(name.clone()).or_insert(now);
-                if now - since >= DEPENDENCY_TIMEOUT || self.graph.may_start(state, seen, name) {
-                    changes.push(ReplicaChange { service: name.clone(), from, to: 1, reason: ScaleReason::Demand });
+                let may_start = !self.stopping.contains_key(name) && self.graph.may_start(state, seen, name);
+                if may_start || now - since >= DEPENDENCY_TIMEOUT {
+                    changes.push(ReplicaChange { service: name.clone(), from: 0, to: 1, reason: ScaleReason::Demand });
                 }
             }
         }
+        let since = |name: &ServiceName| (name.clone(), self.delisted_since.get(name).copied().unwrap_or(now));
+        self.delisted_since = self.graph.first_to_sleep(&idle).into_iter().map(since).collect();
+        changes.extend(self.stop_drained(state, seen, spec, now));
         (!changes.is_empty()).then_some(Command::Autoscale { at: now, changes })
+    }
+
+    /// Returns the services whose endpoints must be withdrawn.
+    pub(super) fn delisted(&self) -> BTreeSet<ServiceName> {
+        self.delisted_since.keys().cloned().collect()
+    }
+
+    /// Returns the changes that stop the delisted services for which no request can be open.
+    fn stop_drained(&mut self, state: &State, seen: &Observations, spec: &Spec, now: Timestamp) -> Vec<ReplicaChange> {
+        let mut changes = Vec::new();
+        for (name, &since) in &self.delisted_since {
+            let Some(service) = spec.services.get(name) else { continue };
+            let Some(idle) = service.idle_timeout() else { continue };
+            let drain = service.unit.drain.max(DemandReport::INTERVAL * 2);
+            // Only a heartbeat from after the drain period shows that a gateway has no request.
+            if now - since < drain + self.graph.oldest_heartbeat_age(state, seen, name, now) {
+                continue;
+            }
+            let placed = state.placed.placement().service(name.as_str());
+            let placed =
+                placed.map(|(index, assignment)| (ReplicaId::new(name.clone(), index), assignment.node.clone()));
+            self.stopping.insert(name.clone(), placed.collect());
+            let reason = ScaleReason::Idle { idle };
+            changes.push(ReplicaChange { service: name.clone(), from: service.replicas, to: 0, reason });
+        }
+        changes
     }
 
     fn load(&mut self, spec: &Arc<Spec>, now: Timestamp) {
@@ -165,6 +210,25 @@ impl CallGraph {
         found
     }
 
+    /// Returns the `idle` services that no other one uses, since a user may yet get a request. Services that use each other stop together.
+    fn first_to_sleep<'a>(&'a self, idle: &BTreeSet<&'a ServiceName>) -> Vec<&'a ServiceName> {
+        let used: BTreeSet<&ServiceName> = idle.iter().filter_map(|name| self.uses.get(*name)).flatten().collect();
+        let later = self.reachable(idle.difference(&used).filter_map(|name| self.uses.get(*name)).flatten().collect());
+        idle.difference(&later).copied().collect()
+    }
+
+    /// Returns the longest time since a heartbeat, among the nodes that route to `name` and are not lost.
+    fn oldest_heartbeat_age(&self, state: &State, seen: &Observations, name: &ServiceName, now: Timestamp) -> Millis {
+        let gateways = self.routes.iter().filter(|(_, routed)| routed.contains(name));
+        gateways
+            .flat_map(|(gateway, _)| state.placed.placement().service(gateway.as_str()))
+            .map(|(_, assignment)| assignment.node.as_str())
+            .filter(|node| state.nodes.get(*node).is_some_and(|record| !record.lost))
+            .map(|node| seen.heartbeat_age(node, now))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Returns true if the services that `name` uses are ready. Services that use each other start together.
     fn may_start(&self, state: &State, seen: &Observations, name: &ServiceName) -> bool {
         let used = self.uses.get(name).into_iter().flatten();
@@ -191,7 +255,7 @@ fn has_unsettled_volumes(state: &State, seen: &Observations, service: &ServiceNa
     let Some(&last) = pins.keys().next_back() else { return false };
     !last.is_among_first(1)
         || state.move_of(&state.volume_owner(&ReplicaId::new(service.clone(), last))).is_some()
-        || !state.is_asleep(service) && !is_ready(state, seen, service)
+        || !state.is_asleep(service) && !seen.is_delisted(service) && !is_ready(state, seen, service)
 }
 
 /// Returns true if the replica's service scales to zero, and the replica is about to start or within the grace period of its start.
@@ -271,11 +335,28 @@ mod tests {
             self.seen.heartbeat(&name(node), Heartbeat { demand: vec![name(service)], ..heartbeat(vec![]) }, time(0));
         }
 
+        /// Like [`Self::pass`], after a heartbeat without demand from the gateway's node.
+        fn quiet_pass(&mut self, at: u64) -> [u32; 2] {
+            self.seen.heartbeat(&name("n1"), heartbeat(vec![]), time(at));
+            self.pass(at)
+        }
+
+        fn report_web(&mut self, state: ReplicaState) {
+            let mut report = report("web/0", "a", state, 0);
+            report.revision = self.sample.state.placed.get(&"web/0".parse().unwrap()).unwrap().revision;
+            self.seen.heartbeat(&name("n2"), heartbeat(vec![report]), time(0));
+        }
+
+        fn is_web_listed(&self) -> bool {
+            !view::endpoints(&self.sample.state, &self.seen, &name("web")).endpoints.is_empty()
+        }
+
         /// Applies the due command, and returns the replica counts of `web` and `api`.
         fn pass(&mut self, at: u64) -> [u32; 2] {
             if let Some(command) = self.timers.due(&self.sample.state, &self.seen, &BackupAgenda::default(), time(at)) {
                 self.sample.done(command);
             }
+            self.seen.set_delisted(self.timers.delisted(), time(at));
             ["web", "api"].map(|service| self.sample.state.spec.as_ref().unwrap().services[service].replicas)
         }
     }
@@ -283,50 +364,72 @@ mod tests {
     #[test]
     fn only_its_gateway_wakes_a_service_and_its_dependencies_wake_first() {
         let mut scenario = Scenario::new(&[("web", "api")]);
-        assert_eq!([999, 1_000].map(|at| scenario.pass(at)), [[1, 1], [0, 0]]);
+        assert_eq!([999, 1_000, 2_999].map(|at| scenario.quiet_pass(at)), [[1, 1]; 3]);
+        assert_eq!([3_000, 4_000, 6_000].map(|at| scenario.quiet_pass(at)), [[0, 1], [0, 1], [0, 0]]);
         scenario.request("n2", "web");
         scenario.request("n1", "api");
-        assert_eq!(scenario.pass(2_000), [0, 0]);
+        assert_eq!(scenario.pass(7_000), [0, 0]);
         scenario.request("n1", "web");
-        assert_eq!([3_000, 4_000].map(|at| scenario.pass(at)), [[0, 1]; 2]);
+        assert_eq!([8_000, 9_000].map(|at| scenario.pass(at)), [[0, 1]; 2]);
         scenario.sample.place("api/0", "n2");
         scenario.seen.heartbeat(&name("n2"), heartbeat(vec![report("api/0", "a", ReplicaState::Healthy, 0)]), time(0));
-        assert_eq!(scenario.pass(5_000), [1, 1]);
+        assert_eq!(scenario.pass(10_000), [1, 1]);
+    }
+
+    #[test]
+    fn a_replica_is_never_listed_while_it_may_stop() {
+        let mut scenario = Scenario::new(&[]);
+        scenario.sample.place("web/0", "n2");
+        scenario.report_web(ReplicaState::Healthy);
+        assert_eq!([1_000, 5_000].map(|at| scenario.pass(at)), [[1, 1]; 2], "the gateway has not reported since");
+        assert!(!scenario.is_web_listed());
+        scenario.request("n1", "web");
+        assert_eq!(scenario.pass(6_000), [1, 1]);
+        assert!(scenario.is_web_listed());
+
+        assert_eq!([7_000, 9_000].map(|at| scenario.quiet_pass(at)), [[1, 1], [0, 1]]);
+        scenario.request("n1", "web");
+        assert_eq!(scenario.pass(9_001), [0, 1], "the replica's report is from before it was stopped");
+        assert!(!scenario.is_web_listed());
+        scenario.report_web(ReplicaState::Stopping);
+        assert_eq!(scenario.pass(9_002), [1, 1]);
     }
 
     #[test]
     fn neither_a_broken_dependency_nor_a_cycle_prevents_waking() {
         for (uses, first) in [(&[("web", "api")][..], [0, 1]), (&[("web", "api"), ("api", "web")][..], [1, 1])] {
             let mut scenario = Scenario::new(uses);
-            assert_eq!(scenario.pass(1_000), [0, 0]);
+            assert_eq!([1_000, 3_000, 4_000, 6_000].map(|at| scenario.quiet_pass(at))[3], [0, 0]);
             scenario.request("n1", "web");
-            assert_eq!([2_000, 22_000].map(|at| scenario.pass(at)), [first, [1, 1]]);
+            assert_eq!([7_000, 27_000].map(|at| scenario.pass(at)), [first, [1, 1]]);
         }
     }
 
     #[test]
     fn a_running_user_keeps_a_service_awake() {
-        assert_eq!(Scenario::new(&[("edge", "web")]).pass(9_000), [1, 1]);
+        let mut scenario = Scenario::new(&[("edge", "web")]);
+        assert_eq!([5_000, 9_000].map(|at| scenario.quiet_pass(at)), [[1, 1]; 2]);
     }
 
     #[test]
     fn a_new_leader_restarts_the_timers_and_wakes_nothing() {
         let mut scenario = Scenario::new(&[]);
         scenario.timers = IdleTimers::default();
-        assert_eq!([5_000, 6_000].map(|at| scenario.pass(at)), [[1, 1], [0, 1]], "nothing could wake api");
+        assert_eq!([5_000, 6_000, 7_999].map(|at| scenario.quiet_pass(at)), [[1, 1]; 3]);
+        assert_eq!(scenario.quiet_pass(8_000), [0, 1], "nothing could wake api");
         scenario.timers = IdleTimers::default();
-        assert_eq!(scenario.pass(7_000), [0, 1]);
+        assert_eq!(scenario.pass(9_000), [0, 1]);
     }
 
     #[test]
     fn an_apply_wakes_a_service_only_for_a_new_revision() {
         let mut scenario = Scenario::new(&[]);
-        assert_eq!(scenario.pass(1_000), [0, 1]);
+        assert_eq!([1_000, 3_000].map(|at| scenario.quiet_pass(at)), [[1, 1], [0, 1]]);
         let mut other = declared("a", &[]);
         other.services.get_mut("web").unwrap().priority = 1;
         scenario.sample.apply(&other);
-        assert_eq!(scenario.pass(2_000), [0, 1]);
+        assert_eq!(scenario.pass(4_000), [0, 1]);
         scenario.sample.apply(&declared("b", &[]));
-        assert_eq!([3_000, 9_000].map(|at| scenario.pass(at)), [[1, 1]; 2]);
+        assert_eq!([5_000, 7_000, 9_000].map(|at| scenario.quiet_pass(at)), [[1, 1]; 3]);
     }
 }

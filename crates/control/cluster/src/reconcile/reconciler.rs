@@ -102,6 +102,7 @@ impl Reconciler {
         seen.loads.update_moves(state, now);
         seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
+        seen.set_delisted(self.idle_timers.delisted(), now);
         if let Some(relief) = self.relief.take() {
             seen.loads.proposed = Some(relief);
         }

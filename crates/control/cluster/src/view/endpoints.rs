@@ -22,6 +22,9 @@ fn serving(state: &State, seen: &Observations, service: &ServiceName) -> Vec<End
     if let Some(kept) = kept_after_restore(state, seen, service) {
         return without_standbys(seen, service, kept);
     }
+    if seen.is_delisted(service) || state.is_asleep(service) {
+        return Vec::new();
+    }
     let record = state.services.get(service);
     let listed = |serves: fn(&State, &Observations, &ReplicaId, &Assignment) -> bool| {
         state.placed.placement().service(service.as_str()).filter(move |(index, assignment)| {

@@ -1,11 +1,13 @@
 //! Client authentication: basic auth and forward auth.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, SET_COOKIE};
 use hyper::{HeaderMap, Request, Response};
+use icefield_spec::{Name, ProxyConfig, RouteAuth};
 
 use super::body::{Content, RequestBody};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
@@ -14,13 +16,29 @@ use super::rejection::Rejection;
 use super::upstream::{self, Upstream};
 use crate::table::Auth;
 
-/// The sorted hashes of `USER:PASSWORD` lines, shared by all clones. Comparing hashes avoids a timing side channel.
-#[derive(Clone)]
-pub(crate) struct Users(Arc<[[u8; blake3::OUT_LEN]]>);
+/// The sorted hashes of `USER:PASSWORD` lines. Comparing hashes avoids a timing side channel.
+#[derive(Default)]
+pub(crate) struct Users(Box<[[u8; blake3::OUT_LEN]]>);
+
+/// The users of each basic-auth secret. Routes and tables share them: with a copy for each, one tenant could exhaust the gateway's memory.
+pub(crate) type UsersBySecret = BTreeMap<Name, Arc<Users>>;
 
 impl Users {
+    /// Parses each secret that the routes use for basic auth.
+    pub(crate) fn by_secret(config: &ProxyConfig) -> UsersBySecret {
+        let mut users = UsersBySecret::new();
+        for route in &config.gateway.routes {
+            if let Some(RouteAuth::Basic { secret }) = &route.auth
+                && let Some(text) = config.secrets.get(secret)
+            {
+                users.entry(secret.clone()).or_insert_with(|| Arc::new(Self::parse(text)));
+            }
+        }
+        users
+    }
+
     /// Parses `USER:PASSWORD` lines. Comments, lines without a password and htpasswd hashes are ignored.
-    pub(crate) fn of(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let user = |line: &str| {
             let (name, password) = line.split_once(':')?;
             let is_hash = ["$apr1$", "$2y$", "$2a$", "$2b$", "$5$", "$6$", "{SHA}"]
@@ -76,7 +94,8 @@ pub(super) async fn check(
             );
             let target = path.parse().map_err(|_| Rejection::BadResponse)?;
             let question = upstream::build_request(question, target, RequestBody::default(), false)?;
-            let reply = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
+            let upstream = Upstream { balancer, caller: None, timeout: Some(timeout), propagates_timeout: false };
+            let reply = upstream.exchange(question).await?;
             if reply.status().is_informational() {
                 return Err(Rejection::BadResponse);
             } else if !reply.status().is_success() {

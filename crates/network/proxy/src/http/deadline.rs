@@ -17,9 +17,9 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     [plain(headers), of_grpc(headers)].into_iter().flatten().min()
 }
 
-/// Propagates the proxy's `timeout` to the upstream in the request headers.
-pub(super) fn limit(headers: &mut HeaderMap, timeout: Duration) {
-    set(headers, TIMEOUT, millis(plain(headers).map_or(timeout, |given| given.min(timeout))));
+/// Tells the upstream that the proxy waits for `timeout`.
+pub(super) fn propagate(headers: &mut HeaderMap, timeout: Duration) {
+    set(headers, TIMEOUT, millis(timeout));
 }
 
 /// Subtracts the time that has `passed` from the timeout headers.
@@ -65,7 +65,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         set(&mut headers, GRPC_TIMEOUT, "2S");
         set(&mut headers, TIMEOUT, "9000");
-        limit(&mut headers, Duration::from_secs(5));
+        propagate(&mut headers, Duration::from_secs(5));
         shorten(&mut headers, Duration::from_millis(500));
         assert_eq!([&headers[TIMEOUT], &headers[GRPC_TIMEOUT]], ["4500", "1500m"]);
         assert_eq!(of(&headers), Some(Duration::from_millis(1_500)));

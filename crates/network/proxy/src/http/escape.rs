@@ -3,6 +3,8 @@
 //! This has to happen before hyper sees them, so it must know where each request starts. It follows only canonical framing. After anything
 //! else it leaves the rest of the connection alone, so it can never change a body. hyper remains the only judge of what is valid.
 
+use std::io::BufRead as _;
+
 /// The number of bytes at the start of each line that are examined.
 const LINE_PREFIX: usize = 48;
 
@@ -51,7 +53,7 @@ impl TargetEscaper {
                 at += taken as usize;
                 continue;
             }
-            let end = rest.iter().position(|byte| *byte == b'\n');
+            let end = find_line_feed(rest);
             let part = &rest[..end.unwrap_or(rest.len())];
             if matches!(self.position, Position::Method | Position::Path | Position::Query) {
                 self.scan_request_line(part, at, &mut rejected);
@@ -133,6 +135,13 @@ impl TargetEscaper {
         let (start, value) = self.line.split_at_checked(name.len())?;
         start.eq_ignore_ascii_case(name.as_bytes()).then_some(value)
     }
+}
+
+fn find_line_feed(bytes: &[u8]) -> Option<usize> {
+    // Unlike `position`, this searches whole words at a time. Cookies make lines of kilobytes.
+    let mut reader = bytes;
+    let last = reader.skip_until(b'\n').ok()?.checked_sub(1)?;
+    (bytes[last] == b'\n').then_some(last)
 }
 
 /// Parses the rest of a line. Without its CR, it was longer than [`LINE_PREFIX`].

@@ -61,7 +61,8 @@ pub(super) async fn respond(
     if is_last {
         close_after(&mut request);
     }
-    let upstream = Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None };
+    let upstream =
+        Upstream { balancer: &balancer, caller: caller.as_deref(), timeout: None, propagates_timeout: false };
     match upstream.forward(connection, request, upgrade).await {
         // The caller's proxy decides if another replica gets the request.
         Err(rejection @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {

@@ -28,7 +28,7 @@ mod target;
 mod upgrade;
 mod upstream;
 
-pub(crate) use auth::Users;
+pub(crate) use auth::{Users, UsersBySecret};
 pub(crate) use connection::{Role, serve_plain, serve_tls, serve_tunnel};
 pub(crate) use pool::Pool;
 pub(crate) use sticky::cookie_name;

@@ -17,6 +17,7 @@ use hyper::{Request, Response, Version};
 use icefield_spec::ServiceName;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 
 use super::BoxError;
 use super::body::{Polled, RequestBody};
@@ -24,6 +25,7 @@ use super::headers::has_connection_auth;
 use super::http1::Http1Connection;
 use super::http2::{Http2Connection, StreamPermit};
 use super::incoming::IncomingBody;
+use crate::listener::allow_backpressure;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
@@ -228,15 +230,30 @@ pub(super) fn take_copy(request: &mut Request<RequestBody>) -> Request<RequestBo
     copy
 }
 
-async fn connect(replica: &Replica, caller: Option<&Identity>) -> Result<Box<dyn Stream>, NotConnected> {
-    Ok(match caller {
-        Some(caller) => Box::new(open_tunnel(replica, caller).await?),
-        None => Box::new(replica.connect().await.map_err(|_| NotConnected::Unreachable)?),
-    })
+async fn connect(
+    replica: &Replica,
+    caller: Option<&Identity>,
+    version: Version,
+) -> Result<Box<dyn Stream>, NotConnected> {
+    let configure = |socket: &TcpStream| {
+        // HTTP/2 has its own flow control, so a working replica never stops reading its socket.
+        if version != Version::HTTP_2 {
+            allow_backpressure(socket);
+        }
+    };
+    if let Some(caller) = caller {
+        let tunnel = open_tunnel(replica, caller).await?;
+        configure(&tunnel.get_ref().0.socket);
+        return Ok(Box::new(tunnel));
+    }
+    let socket = replica.connect().await.map_err(|_| NotConnected::Unreachable)?;
+    configure(&socket);
+    Ok(Box::new(socket))
 }
 
 async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http1, NotConnected> {
-    let sender = Http1Connection::new(connect(replica, caller).await?).await.map_err(|_| NotConnected::Unreachable)?;
+    let stream = connect(replica, caller, Version::HTTP_11).await?;
+    let sender = Http1Connection::new(stream).await.map_err(|_| NotConnected::Unreachable)?;
     Ok(Box::new(PooledConnection {
         sender,
         owner: caller.map(|caller| caller.name.clone()),
@@ -255,7 +272,8 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<Stre
         // The previous request has just failed to connect. Fail fast, or each queued request would wait for its own timeout.
         return Err(NotConnected::Unreachable);
     }
-    let mut sender = Http2Connection::new(connect(replica, caller).await?).await.ok_or(NotConnected::Unreachable)?;
+    let stream = connect(replica, caller, Version::HTTP_2).await?;
+    let mut sender = Http2Connection::new(stream).await.ok_or(NotConnected::Unreachable)?;
     let permit = sender.reserve().ok_or(NotConnected::Unreachable)?;
     let opened = PooledConnection { sender, owner: owner.cloned(), client: None, since: Instant::now() };
     replica.pool.http2.lock().push(opened);

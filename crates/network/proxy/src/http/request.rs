@@ -20,7 +20,7 @@ use super::incoming::IncomingBody;
 use super::rejection::{Rejection, grpc_deadline_exceeded, page, redirect};
 use super::upgrade::Upgrade;
 use super::upstream::{self, Upstream};
-use super::{auth, compress, deadline, mesh, sticky, target};
+use super::{auth, compress, mesh, sticky, target};
 use crate::limits::Slot;
 use crate::table::{Auth, Rule, Table};
 
@@ -261,12 +261,13 @@ impl Exchange {
         let session = sticky::begin(rule, self.client, request.headers_mut());
         let is_grpc = headers::is_grpc(&*request);
         let mut request = rewrite(rule, *request, upgrade.is_none() && (route.http2 || is_grpc))?;
-        if rule.backend_requires_auth && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
+        if rule.has_restricted_backend && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
             close_after(&mut request);
         }
         // A gRPC stream may send its headers with its first message, hours later. Calls bring their own deadlines.
         let timeout = if is_grpc && route.timeout.is_none() { None } else { Some(timeout) };
-        let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout };
+        let upstream =
+            Upstream { balancer: &rule.balancer, caller: None, timeout, propagates_timeout: route.timeout.is_some() };
         let mut response = upstream.forward(&self.connection, request, upgrade).await?;
         if let Some(session) = &session {
             sticky::finish(rule, self.client, session, response.headers_mut());
@@ -304,9 +305,6 @@ fn rewrite(
         headers::set(&mut head.headers, FORWARDED_PREFIX, prefix);
     }
     headers::change(&mut head.headers, &rule.request_headers);
-    if let Some(timeout) = route.timeout {
-        deadline::limit(&mut head.headers, timeout.duration());
-    }
     let body = RequestBody::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
     upstream::build_request(head, target, body, is_http2)
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use hyper::body::Body as _;
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
@@ -14,6 +15,7 @@ use super::connection::Connection;
 use super::headers::{has_token, remove_hop_by_hop, tokens};
 use super::incoming::IncomingBody;
 use super::rejection::Rejection;
+use crate::half_close;
 
 /// A client's request to switch protocols.
 pub(super) struct Upgrade {
@@ -60,18 +62,21 @@ impl Upgrade {
         Some(Box::new(Self { client, protocols, method: request.method().clone(), uri: request.uri().clone() }))
     }
 
-    /// Adds the upgrade to the headers of the upstream request, unless they have `Connection: close` against request smuggling.
+    /// Adds the upgrade to the headers of the upstream request.
     pub(super) fn offer(&self, headers: &mut HeaderMap) {
-        if !headers.contains_key(CONNECTION) {
-            announce(headers, self.protocols.clone());
-        }
+        announce(headers, self.protocols.clone());
     }
 
     /// Connects the client to the replica that has sent `response`, a 101.
     ///
     /// # Errors
     /// The replica has named no protocol, or one that may not pass.
-    pub(super) fn accept(self, connection: Arc<Connection>, response: &mut Response<Content>) -> Result<(), Rejection> {
+    pub(super) fn accept(
+        self,
+        connection: Arc<Connection>,
+        response: &mut Response<Content>,
+        half_close_timeout: Option<Duration>,
+    ) -> Result<(), Rejection> {
         if tokens(response.headers(), &UPGRADE).any(carries_http) {
             return Err(Rejection::BadResponse);
         }
@@ -82,7 +87,9 @@ impl Upgrade {
 
         let Self { client, method, uri, .. } = self;
         let replica = hyper::upgrade::on(&mut *response);
-        let lease = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
+        let content = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
+        let Content::Replica(lease) = content else { return Err(Rejection::BadResponse) };
+        let upstream = Arc::clone(&lease.load.0);
         let proxy = Arc::clone(&connection.proxy);
         let owner = (connection.slot.address, Arc::default());
         proxy.spawn_client_task(owner, async move {
@@ -90,7 +97,8 @@ impl Upgrade {
                 let mut client = TokioIo::new(client);
                 let mut replica = TokioIo::new(replica);
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
+                    _ = half_close::relay(&mut client, &mut replica, half_close_timeout) => {}
+                    _ = upstream.node_down.wait() => {}
                     () = connection.proxy.table.until(|table| connection.is_revoked(table, (&method, &uri)).then_some(())) => {}
                 }
             }

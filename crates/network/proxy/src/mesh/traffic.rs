@@ -33,7 +33,7 @@ struct Counter {
 
 /// A socket whose bytes are counted.
 pub(crate) struct CountedSocket {
-    pub(super) socket: TcpStream,
+    pub(crate) socket: TcpStream,
     bytes: Arc<AtomicU64>,
 }
 
