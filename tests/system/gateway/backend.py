@@ -27,6 +27,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.answer(200, "")
         if self.path == "/busy":
             time.sleep(75)
+            # The upload is larger than this replica's memory limit.
+            size = int(self.headers["Content-Length"])
+            received = sum(len(self.rfile.read(min(65536, size - offset))) for offset in range(0, size, 65536))
+            return self.answer(200, json.dumps({"body": received}))
         body = self.body()
         if self.path == "/garbage":
             self.wfile.write(b"\x00\x01 no HTTP\r\n\r\n")

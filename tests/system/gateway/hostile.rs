@@ -129,6 +129,9 @@ mod platforms {
         let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
         assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
         assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
+        // A replica without HTTP/2 is not unreachable, so the request is neither held nor given a fallback page.
+        let grpc = ["--http2-prior-knowledge", "-H", "Content-Type: application/grpc", "-d", "a"];
+        assert_eq!(gateway.curl("http://a.test/", &grpc).status, 502);
         // An upstream that upgrades to h2c would get requests that bypass routing.
         assert_eq!(
             gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
-use icefield_spec::{Gateway, RateLimit};
+use icefield_spec::{Gateway, RateLimit, ServiceName};
 use parking_lot::Mutex;
 
 /// Returns the key under which a client is counted: its address, or its /64 prefix for IPv6.
@@ -17,20 +17,32 @@ pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Counts open connections, streams or sessions, in total and per client.
+/// The party whose share a slot counts against. In the mesh that is the called service, because all callers of a node share its address.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) enum SlotHolder {
+    /// A client, by its [`client_key`].
+    Client(IpAddr),
+    /// The calls from this node to a service.
+    Outbound(ServiceName),
+    /// The calls to a service's replicas on this node.
+    Inbound(ServiceName),
+}
+
+/// Counts open connections, streams or sessions, in total and per holder.
 #[derive(Default)]
 pub(crate) struct Slots(Arc<Mutex<Counts>>);
 
 #[derive(Default)]
 struct Counts {
     all: u32,
-    by_client: HashMap<IpAddr, u32>,
+    by_holder: HashMap<SlotHolder, u32>,
 }
 
 /// A permit for one connection, stream or session. Dropping it releases the permit.
 pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
-    /// The address that the permit is counted against.
+    holder: SlotHolder,
+    /// The address of the peer.
     pub(crate) address: IpAddr,
     /// The number of responses on the connection that the client has not read yet.
     pub(crate) unread: Arc<AtomicU32>,
@@ -39,20 +51,36 @@ pub(crate) struct Slot {
 impl Slots {
     /// Acquires one of [`Gateway::connections`] slots. A client may hold a quarter of them, and a trusted proxy all.
     pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
-        self.take_with_share(address, gateway, 4)
+        self.take_for(SlotHolder::Client(client_key(address)), address, gateway)
     }
 
-    /// Like [`Self::take`], but a client may hold `1 / parts` of the slots.
-    pub(crate) fn take_with_share(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
+    /// Acquires a slot for `holder`. A service gets one while it holds fewer than are free ("dynamic thresholds", Choudhury and Hahne,
+    /// 1998), so that busy services leave room for the others.
+    pub(crate) fn take_for(&self, holder: SlotHolder, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
+        self.acquire(holder, address, gateway, gateway.connections.div_ceil(4))
+    }
+
+    /// Acquires a slot for an HTTP/2 stream on `connection`. A client may hold an eighth of them, since each can take a mesh connection.
+    pub(crate) fn take_stream(&self, connection: &Slot, gateway: &Gateway) -> Option<Slot> {
+        self.acquire(connection.holder.clone(), connection.address, gateway, gateway.connections.div_ceil(8))
+    }
+
+    fn acquire(&self, holder: SlotHolder, address: IpAddr, gateway: &Gateway, client_limit: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
         let mut counts = self.0.lock();
-        let own = counts.by_client.get(&client_key(address)).copied().unwrap_or(0);
-        if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections.div_ceil(parts) {
+        let own = counts.by_holder.get(&holder).copied().unwrap_or(0);
+        let free = gateway.connections.saturating_sub(counts.all);
+        let limit = match holder {
+            SlotHolder::Client(_) if is_proxy => gateway.connections,
+            SlotHolder::Client(_) => client_limit,
+            SlotHolder::Outbound(_) | SlotHolder::Inbound(_) => free,
+        };
+        if free == 0 || own >= limit {
             return None;
         }
         counts.all += 1;
-        counts.by_client.insert(client_key(address), own + 1);
-        Some(Slot { counts: Arc::clone(&self.0), address, unread: Arc::default() })
+        counts.by_holder.insert(holder.clone(), own + 1);
+        Some(Slot { counts: Arc::clone(&self.0), holder, address, unread: Arc::default() })
     }
 
     pub(crate) fn used(&self) -> u32 {
@@ -67,12 +95,11 @@ impl Slots {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
-        let client = client_key(self.address);
         counts.all -= 1;
-        match counts.by_client.get_mut(&client) {
+        match counts.by_holder.get_mut(&self.holder) {
             Some(own @ 2..) => *own -= 1,
             _ => {
-                counts.by_client.remove(&client);
+                counts.by_holder.remove(&self.holder);
             }
         }
     }
@@ -130,7 +157,22 @@ mod tests {
         assert_eq!(rest.len(), 6);
         assert!(take("192.0.2.1").is_none());
         drop((own, rest));
-        assert!(slots.is_empty() && slots.0.lock().by_client.is_empty());
+        assert!(slots.is_empty() && slots.0.lock().by_holder.is_empty());
+    }
+
+    #[test]
+    fn busy_services_leave_connections_and_streams_to_other_calls_from_the_same_node() {
+        let gateway = Gateway { connections: 64, ..Gateway::default() };
+        let connections = Slots::default();
+        let streams = Slots::default();
+        let open = ["a/web", "b/web", "c/web"].map(|name| {
+            let holder = SlotHolder::Inbound(name.parse().unwrap());
+            Vec::from_iter(std::iter::from_fn(|| connections.take_for(holder.clone(), [10, 0, 0, 1].into(), &gateway)))
+        });
+        assert_eq!(open.each_ref().map(Vec::len), [32, 16, 8]);
+        let calls =
+            open.each_ref().map(|open| Vec::from_iter(std::iter::from_fn(|| streams.take_stream(&open[0], &gateway))));
+        assert_eq!(calls.each_ref().map(Vec::len), [32, 16, 8]);
     }
 
     #[test]

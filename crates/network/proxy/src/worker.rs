@@ -18,7 +18,7 @@ use crate::access_log::AccessLog;
 use crate::balancer::Balancer;
 use crate::config_watcher::ConfigWatcher;
 use crate::http::Role;
-use crate::limits::Slots;
+use crate::limits::{SlotHolder, Slots};
 use crate::listener::{Listener, allow_backpressure};
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
@@ -215,9 +215,9 @@ pub(crate) fn spawn_connection(
 ) -> Option<JoinHandle<()>> {
     let table = proxy.table();
     if &**port == Mesh::OUTBOUND_PORT_NAME {
-        // All callers share the node's address, so the per-client limit is keyed by the target service.
         let target = mesh::original_destination(&socket, &table.mesh)?;
-        let slot = proxy.connections.take((*target.ip()).into(), &table.gateway)?;
+        let holder = SlotHolder::Outbound(table.mesh.service_at(target)?.clone());
+        let slot = proxy.connections.take_for(holder, peer, &table.gateway)?;
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }
     let slot = match &**port {

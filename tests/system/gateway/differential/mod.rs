@@ -101,6 +101,7 @@ fn programs_work_behind_the_gateway_and_in_the_mesh() {
         });
     }
     timeouts(&environment, &Ingress::of(&cluster, "hasty"));
+    cancellations_leave_a_shared_connection_open(Ingress::of(&cluster, "relay").connect("grpc"));
     for service in ["plain", "meshed"] {
         let gateway = Ingress::of(&cluster, &format!("to-{service}"));
         let renewed = gateway.curl("http://a.test/private", &[]);
@@ -128,6 +129,30 @@ fn timeouts(environment: &TestEnvironment, gateway: &Ingress) {
     wait_for("the end of the stalled download", || environment.ok(["logs", "hasty"]).contains("truncated=true"));
 }
 
+fn cancellations_leave_a_shared_connection_open(mut stream: TcpStream) {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    let frame = |kind: u8, flags: u8, id: u32, payload: &[u8]| {
+        [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags][..], &id.to_be_bytes(), payload].concat()
+    };
+    let mut burst = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    burst.extend(frame(SETTINGS, 0, 0, b""));
+    for id in (1..400).step_by(2) {
+        burst.extend(frame(HEADERS, 4, id, b"\x83\x86\x84\x01\x01a"));
+        burst.extend(frame(RST_STREAM, 0, id, &[0, 0, 0, 8]));
+    }
+    burst.extend(frame(PING, 0, 0, b"still up"));
+    stream.write_all(&burst).unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"still up") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("the mesh should answer the ping");
+        received.extend(byte);
+    }
+}
+
 fn sticky_addresses(gateway: &Ingress) {
     let replica_of = |client: u8| {
         header(&gateway.curl("http://a.test/ip", &["--interface", &format!("127.5.5.{client}")]), "replica").unwrap()
@@ -148,6 +173,7 @@ fn sticky_cookies(gateway: &Ingress, replicas: &[Ingress]) {
         cookie
     };
     let first = visit("");
+    assert_eq!(header(&first, "cache-control").unwrap(), "private");
     let cookie = assert_stays(&first);
     let port = header(&first, "replica").unwrap();
     assert!((0..100).any(|_| header(&visit(""), "replica").unwrap() != port));

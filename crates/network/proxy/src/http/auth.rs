@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use hyper::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, SET_COOKIE};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue, SET_COOKIE};
 use hyper::{HeaderMap, Request, Response};
 use icefield_spec::{Name, ProxyConfig, RouteAuth};
 
@@ -110,7 +110,7 @@ pub(super) async fn check(
     Ok(None)
 }
 
-/// Adds the auth service's cookies to a response. The upstream's own come last, so that a logout wins over a renewal.
+/// Adds auth and sticky cookies to a response. The upstream's own come last, so that a logout wins over a renewal.
 pub(super) fn add_cookies(response: &mut HeaderMap, mut cookies: Vec<HeaderValue>) {
     if cookies.is_empty() {
         return;
@@ -120,11 +120,5 @@ pub(super) fn add_cookies(response: &mut HeaderMap, mut cookies: Vec<HeaderValue
     for cookie in cookies {
         response.append(SET_COOKIE, cookie);
     }
-    // The upstream does not know that its response now holds a session, which a CDN must not store.
-    let mut directives: Vec<Vec<u8>> =
-        headers::tokens(response, &CACHE_CONTROL).map(<[u8]>::to_ascii_lowercase).collect();
-    directives.retain(|directive| directive != b"public" && !directive.starts_with(b"s-maxage"));
-    directives.push(b"private".to_vec());
-    headers::set(response, CACHE_CONTROL, directives.join(&b", "[..]));
-    headers::remove_where(response, |name| name.ends_with("cdn-cache-control") || name == "surrogate-control");
+    headers::make_private(response);
 }

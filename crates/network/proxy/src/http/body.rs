@@ -15,6 +15,7 @@ use super::compress::Gzip;
 use super::incoming::IncomingBody;
 use super::pool::Lease;
 use super::request::Exchange;
+use super::rewind::RewindableBody;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -26,6 +27,7 @@ pub(super) enum RequestBody {
     Streaming(IncomingBody, Arc<UploadProgress>),
     /// The remainder of a buffered body that is replayed for a retry.
     Replayed(Bytes),
+    Rewindable(RewindableBody),
 }
 
 /// The state of an [`RequestBody`], for the task that waits for the response.
@@ -56,7 +58,7 @@ impl UploadProgress {
 
 impl RequestBody {
     /// The maximum size of a body that is buffered for retries, in bytes.
-    const MAX_REPLAY_BYTES: u64 = 16 << 10;
+    pub(super) const MAX_REPLAY_BYTES: u64 = 16 << 10;
 
     /// Creates a body that fails after `limit` bytes. With `buffer_for_retry`, a short body is buffered for retries.
     pub(super) fn new(body: IncomingBody, limit: u64, buffer_for_retry: bool) -> Self {
@@ -82,6 +84,7 @@ impl Body for RequestBody {
         let (body, progress) = match self.get_mut() {
             Self::Empty => return Poll::Ready(None),
             Self::Replayed(bytes) => return take_frame(bytes),
+            Self::Rewindable(body) => return body.poll_frame(context),
             Self::Streaming(body, progress) => (body, progress),
         };
         let frame = ready!(Pin::new(&mut *body).poll_frame(context));
@@ -111,6 +114,7 @@ impl Body for RequestBody {
             Self::Empty => true,
             Self::Streaming(body, _) => body.is_end_stream(),
             Self::Replayed(bytes) => bytes.is_empty(),
+            Self::Rewindable(body) => body.is_end_stream(),
         }
     }
 
@@ -119,6 +123,7 @@ impl Body for RequestBody {
             Self::Empty => SizeHint::with_exact(0),
             Self::Streaming(body, _) => body.size_hint(),
             Self::Replayed(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Rewindable(body) => body.size_hint(),
         }
     }
 }

@@ -44,6 +44,9 @@ pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 pub(super) const MAX_SERVICE_HEADERS: usize = 500;
 /// The number of cancelled requests by which a connection may exceed its completed ones (HTTP/2 Rapid Reset, CVE-2023-44487).
 const MAX_CANCELLED_REQUESTS: u32 = 300;
+/// The limit on reset streams for an HTTP/2 connection that many clients share. With h2's defaults, which start at 20, one client's
+/// cancellations would close it for all.
+pub(super) const MAX_SHARED_RESETS: usize = 10_000;
 
 /// The proxy's role on a connection.
 pub(crate) enum Role {
@@ -172,6 +175,10 @@ impl Connection {
                 .initial_connection_window_size(window)
                 .initial_stream_window_size(256 << 10)
                 .max_send_buf_size(64 << 10);
+            if self.is_trusted {
+                builder.max_pending_accept_reset_streams(MAX_SHARED_RESETS);
+                builder.max_local_error_reset_streams(MAX_SHARED_RESETS);
+            }
             let mut served = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
             self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown).await;
         } else {

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HeaderName, HeaderValue, TE, TRANSFER_ENCODING};
+use hyper::header::{
+    CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
+};
 use hyper::{HeaderMap, Request, Version};
 use icefield_spec::IpRange;
 
@@ -173,6 +175,16 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     }
     let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     matches!(suffix, Some([] | [b'+' | b';', ..]))
+}
+
+/// Keeps shared caches from storing a response. The upstream does not know that the proxy has added a cookie to it.
+pub(super) fn make_private(response: &mut HeaderMap) {
+    let mut directives: Vec<Vec<u8>> = tokens(response, &CACHE_CONTROL).map(<[u8]>::to_ascii_lowercase).collect();
+    directives
+        .retain(|directive| directive != b"public" && directive != b"private" && !directive.starts_with(b"s-maxage"));
+    directives.push(b"private".to_vec());
+    set(response, CACHE_CONTROL, directives.join(&b", "[..]));
+    remove_where(response, |name| name.ends_with("cdn-cache-control") || name == "surrogate-control");
 }
 
 #[cfg(test)]

@@ -66,9 +66,7 @@ pub(super) async fn respond(
     match upstream.forward(connection, request, upgrade).await {
         // The caller's proxy decides if another replica gets the request.
         Err(rejection @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
-            // A replica that accepts connections is reachable, even if it does not speak the caller's protocol.
-            let is_there = balancer.replicas().any(|replica| !replica.is_ejected());
-            let mut response = if is_there { Rejection::BadResponse } else { rejection }.into_response();
+            let mut response = rejection.into_response();
             response.headers_mut().insert(FAILURE_HEADER, HeaderValue::from_static("true"));
             Ok(response)
         }

@@ -23,6 +23,7 @@ mod mesh;
 mod pool;
 mod rejection;
 mod request;
+mod rewind;
 mod sticky;
 mod target;
 mod upgrade;

@@ -37,6 +37,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum age at which a connection is reused. It lets tunnels pick up new certificates, and a draining worker at the other end exit.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
+/// The number of HTTP/2 streams that a request tries on one replica. Healthy servers refuse some whenever they replace a connection.
+const MAX_STREAM_ATTEMPTS: usize = 3;
+
 /// The identity of a client's connection. Requests carry it as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClientId(u64);
@@ -102,6 +105,10 @@ enum Source {
 pub(super) enum SendError {
     /// Nothing was sent and the request still has its body, so it is safe to retry.
     NotSent,
+    /// The replica has refused the HTTP/2 stream without processing it. The request still has its body.
+    Refused,
+    /// The replica accepts connections, but the HTTP/2 handshake failed. The request still has its body.
+    NoHttp2,
     /// No mesh rule allows the connection.
     Denied,
     /// The replica may have acted on the request.
@@ -185,14 +192,19 @@ impl Lease {
         let owner = caller.map(|caller| &caller.name);
         // Opening needs much more memory than sending, so its future is not part of each request's.
         if request.version() == Version::HTTP_2 {
-            let mut permit = match replica.pool.share_http2(owner) {
-                Some(permit) => permit,
-                None => Box::pin(open_http2(replica, caller)).await?,
-            };
-            let sent = permit.sender.try_send_request(take_copy(request)).await;
-            let (head, body) = sent.map_err(|error| SendError::restore_body(request, error))?.into_parts();
-            self.source = Source::Http2 { body: IncomingBody::new(body, Version::HTTP_2), _permit: permit };
-            return Ok(Response::from_parts(head, ()));
+            for _ in 0..MAX_STREAM_ATTEMPTS {
+                let mut permit = match replica.pool.share_http2(owner) {
+                    Some(permit) => permit,
+                    None => Box::pin(open_http2(replica, caller)).await?,
+                };
+                let (head, body) = match permit.send(request).await {
+                    Err(SendError::Refused) => continue,
+                    result => result?.into_parts(),
+                };
+                self.source = Source::Http2 { body: IncomingBody::new(body, Version::HTTP_2), _permit: permit };
+                return Ok(Response::from_parts(head, ()));
+            }
+            return Err(SendError::Refused);
         }
         let client = request.extensions().get().copied().unwrap_or_else(ClientId::next);
         let authenticated = has_connection_auth(request.headers(), &AUTHORIZATION).then_some(client);
@@ -262,7 +274,7 @@ async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http
     }))
 }
 
-async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<StreamPermit, NotConnected> {
+async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<StreamPermit, SendError> {
     let owner = caller.map(|caller| &caller.name);
     let was_ejected = replica.is_ejected();
     let _opening_guard = replica.pool.opening.lock().await;
@@ -270,11 +282,11 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<Stre
         return Ok(permit);
     } else if replica.is_ejected() && !was_ejected {
         // The previous request has just failed to connect. Fail fast, or each queued request would wait for its own timeout.
-        return Err(NotConnected::Unreachable);
+        return Err(SendError::NotSent);
     }
     let stream = connect(replica, caller, Version::HTTP_2).await?;
-    let mut sender = Http2Connection::new(stream).await.ok_or(NotConnected::Unreachable)?;
-    let permit = sender.reserve().ok_or(NotConnected::Unreachable)?;
+    let mut sender = Http2Connection::new(stream).await.ok_or(SendError::NoHttp2)?;
+    let permit = sender.reserve().ok_or(SendError::Refused)?;
     let opened = PooledConnection { sender, owner: owner.cloned(), client: None, since: Instant::now() };
     replica.pool.http2.lock().push(opened);
     Ok(permit)

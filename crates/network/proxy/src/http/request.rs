@@ -153,10 +153,7 @@ impl Exchange {
         request: Box<Request<IncomingBody>>,
     ) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
-            // Each stream can hold a mesh connection. With a quarter of the slots, one client could exhaust a service's share of the mesh.
-            let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
-            let stream =
-                self.connection.proxy.streams.take_with_share(self.connection.slot.address, &table.gateway, parts);
+            let stream = self.connection.proxy.streams.take_stream(&self.connection.slot, &table.gateway);
             if stream.is_none() || self.connection.is_abusive() {
                 return Err(Rejection::RateLimited(Duration::ZERO));
             }
@@ -237,7 +234,7 @@ impl Exchange {
         }
     }
 
-    /// Authenticates the request, and dispatches it to the route's target. Adds the auth service's cookies to `cookies`.
+    /// Authenticates the request, and dispatches it to the route's target. Adds auth and sticky cookies to `cookies`.
     async fn dispatch(
         &mut self,
         rule: &Rule,
@@ -270,7 +267,7 @@ impl Exchange {
             Upstream { balancer: &rule.balancer, caller: None, timeout, propagates_timeout: route.timeout.is_some() };
         let mut response = upstream.forward(&self.connection, request, upgrade).await?;
         if let Some(session) = &session {
-            sticky::finish(rule, self.client, session, response.headers_mut());
+            cookies.extend(sticky::finish(rule, self.client, session, response.headers_mut()));
         }
         if let Content::Replica(lease) = response.body() {
             self.replica = Some(lease.load.0.address);

@@ -6,7 +6,7 @@
 use std::sync::OnceLock;
 
 use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, COOKIE, HeaderName, HeaderValue, SET_COOKIE};
+use hyper::header::{AUTHORIZATION, COOKIE, HeaderName, HeaderValue};
 use icefield_spec::{Backend, Sticky};
 
 use super::headers::{self, Client};
@@ -44,19 +44,15 @@ pub(super) fn begin(rule: &Rule, client: Client, request: &mut HeaderMap) -> Opt
     Some(session)
 }
 
-/// Sets the cookie in a response, if `session` is new or has moved.
-pub(super) fn finish(rule: &Rule, client: Client, session: &Affinity, response: &mut HeaderMap) {
-    let Some(pinned) = response.remove(AFFINITY_HEADER).and_then(|value| Affinity::parse(value.as_bytes())) else {
-        return;
-    };
+/// Takes the pin from a response. Returns the cookie to set, if `session` is new or has moved.
+pub(super) fn finish(rule: &Rule, client: Client, session: &Affinity, response: &mut HeaderMap) -> Option<HeaderValue> {
+    let pinned = Affinity::parse(response.remove(AFFINITY_HEADER)?.as_bytes())?;
     if rule.route.sticky != Some(Sticky::Cookie) || pinned == *session {
-        return;
+        return None;
     }
     // The cookie grants nothing, and cross-site clients need it too. Browsers allow that only with TLS.
     let scope = if client.is_secure { "Secure; SameSite=None" } else { "SameSite=Lax" };
-    if let Ok(cookie) = HeaderValue::try_from(format!("{}={pinned}; Path=/; HttpOnly; {scope}", rule.cookie_name)) {
-        response.append(SET_COOKIE, cookie);
-    }
+    HeaderValue::try_from(format!("{}={pinned}; Path=/; HttpOnly; {scope}", rule.cookie_name)).ok()
 }
 
 /// Keeps a connection on one replica from its first NTLM or Negotiate request on. `login` belongs to the connection.

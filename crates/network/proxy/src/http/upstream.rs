@@ -175,6 +175,12 @@ impl Upstream<'_> {
                     (copy(), Rejection::Unreachable)
                 }
                 Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Rejection::Unreachable),
+                Err(SendError::Refused) => {
+                    self.balancer.add_failure(replica, now - start, now);
+                    (Some(std::mem::take(request.body_mut())), Rejection::BadResponse)
+                }
+                // Any client can ask for gRPC, so this must not count against the replica.
+                Err(SendError::NoHttp2) => (Some(std::mem::take(request.body_mut())), Rejection::BadResponse),
                 Err(SendError::Denied) => return Err(Rejection::Denied),
                 Ok(_) | Err(SendError::Failed) => {
                     if upload.and_then(client_error).is_none() {

@@ -15,7 +15,7 @@ use super::MeshTable;
 use super::tunnel::{CONNECTED, DENIED, HANDSHAKE_TIMEOUT, UNREACHABLE, relay};
 use crate::balancer::Balancer;
 use crate::http;
-use crate::limits::Slot;
+use crate::limits::{Slot, SlotHolder};
 use crate::listener::allow_backpressure;
 use crate::table::Table;
 use crate::worker::Proxy;
@@ -29,14 +29,16 @@ pub(crate) struct InboundCall {
 }
 
 /// Serves a connection from the proxy of a node, which may be this one.
-pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unknown_caller: Slot) {
+pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, handshake_slot: Slot) {
     let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else {
         return;
     };
+    let peer = handshake_slot.address;
+    drop(handshake_slot);
+    let Some(call) = call else { return reject(tunnel, UNREACHABLE).await };
     let table = proxy.table();
-    let slot = proxy.connections.take(last_unknown_caller.address, &table.gateway);
-    drop(last_unknown_caller);
-    let (Some(slot), Some(call)) = (slot, call) else { return reject(tunnel, UNREACHABLE).await };
+    let slot = proxy.connections.take_for(SlotHolder::Inbound(call.service.clone()), peer, &table.gateway);
+    let Some(slot) = slot else { return reject(tunnel, UNREACHABLE).await };
     let permission = call.permission(&table.mesh);
     if permission == Permission::Nothing && !call.deny(&proxy, &table.mesh, None) {
         return reject(tunnel, DENIED).await;

@@ -111,7 +111,7 @@ impl MeshTable {
     }
 
     /// Returns the service behind a mesh address.
-    pub(super) fn service_at(&self, address: SocketAddrV4) -> Option<&ServiceName> {
+    pub(crate) fn service_at(&self, address: SocketAddrV4) -> Option<&ServiceName> {
         self.targets.range(..=*address.ip()).next_back().map(|(_, target)| &target.service)
     }
 

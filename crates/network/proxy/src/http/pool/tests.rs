@@ -406,3 +406,85 @@ fn an_upgrade_needs_the_whole_request_and_keeps_the_bytes_after_the_head() {
         assert_eq!(started.socket.read_u8().await.unwrap(), b'b');
     });
 }
+
+/// Uploads `start` to a server that resets the first stream with `reason`, and then `end`. Returns the body of the second stream, if any.
+async fn upload_after_reset(start: &str, reason: h2::Reason) -> Option<Vec<u8>> {
+    let backend = Backend::new().await;
+    let (mut request, mut client) = parse(&format!("{CHUNKED_POST}{:x}\r\n{start}\r\n", start.len())).await;
+    *request.version_mut() = Version::HTTP_2;
+    *request.uri_mut() = "http://a.test/".parse().unwrap();
+    let mut lease = backend.lease();
+    let (sender, mut streams) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let mut connection = h2::server::handshake(backend.listener.accept().await.unwrap().0).await.unwrap();
+        while let Some(Ok(stream)) = connection.accept().await {
+            sender.send(stream).unwrap();
+        }
+    });
+    let mut unread = start.len();
+    let server = tokio::spawn(async move {
+        let (mut first, mut reply) = streams.recv().await?;
+        while unread > 0 {
+            unread -= first.body_mut().data().await?.unwrap().len();
+        }
+        reply.send_reset(reason);
+        let (mut second, mut reply) = streams.recv().await?;
+        client.write_all(b"3\r\nend\r\n0\r\n\r\n").await.unwrap();
+        let mut body = Vec::<u8>::new();
+        while let Some(data) = second.body_mut().data().await {
+            body.extend(data.unwrap());
+        }
+        reply.send_response(Response::new(()), true).unwrap();
+        Some(body)
+    });
+    match lease.send(&mut request, None).await {
+        Ok(_) => server.await.unwrap(),
+        Err(SendError::Failed) => None,
+        Err(error) => panic!("{error:?}"),
+    }
+}
+
+#[test]
+fn only_a_refused_stream_with_a_short_body_is_sent_again() {
+    run(async {
+        assert_eq!(upload_after_reset("start ", h2::Reason::REFUSED_STREAM).await.unwrap(), b"start end");
+        assert_eq!(upload_after_reset("start ", h2::Reason::INTERNAL_ERROR).await, None);
+        assert_eq!(upload_after_reset(&"a".repeat(20_000), h2::Reason::REFUSED_STREAM).await, None);
+    });
+}
+
+#[test]
+fn after_goaway_only_an_unprocessed_request_is_sent_again() {
+    for last_stream in [0, 1] {
+        run(async {
+            let backend = Backend::new().await;
+            let (mut request, _client) = parse("POST http://a.test/ HTTP/1.1\r\nContent-Length: 5\r\n\r\norder").await;
+            *request.version_mut() = Version::HTTP_2;
+            let mut lease = backend.lease();
+            tokio::spawn(async move {
+                let settings = "\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x09";
+                let mut socket = backend.accept("PRI", settings).await;
+                let mut seen = Vec::new();
+                while !seen.ends_with(b"order") {
+                    seen.push(socket.read_u8().await.unwrap());
+                }
+                let go_away = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0];
+                socket.write_all(&go_away).await.unwrap();
+                socket.shutdown().await.unwrap();
+                let next = TokioIo::new(backend.listener.accept().await.unwrap().0);
+                let echo = service_fn(|request: Request<Incoming>| {
+                    std::future::ready(Ok::<_, std::convert::Infallible>(Response::new(request.into_body())))
+                });
+                let builder = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+                let _ = builder.serve_connection(next, echo).await;
+            });
+            let head = lease.send(&mut request, None).await;
+            if last_stream == 0 {
+                head.unwrap();
+                assert_eq!(read_body(&mut lease).await.unwrap(), b"order");
+            } else {
+                assert!(matches!(head, Err(SendError::Failed)), "{head:?}");
+            }
+        });
+    }
+}
