@@ -1,8 +1,9 @@
 //! The services whose endpoints may have changed, so that the others need not be computed again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use icefield_plan::GenerationNumber;
 use icefield_spec::{Name, ServiceName, Timestamp};
 use imbl::ordmap::DiffItem;
 
@@ -15,6 +16,8 @@ pub(crate) struct ChangedServices {
     services: BTreeSet<ServiceName>,
     /// The nodes that sent their first heartbeat. Until then, their replicas were assumed to be serving.
     nodes: Vec<Name>,
+    /// The nodes that have reported another generation, each with the lowest one involved.
+    generations: BTreeMap<Name, GenerationNumber>,
     /// True if too many services changed to track individually, so all count as changed.
     is_all: bool,
 }
@@ -28,6 +31,12 @@ impl ChangedServices {
             _ if self.is_all => {}
             Some(before) => self.services.extend(before.services_that_differ(after).cloned()),
             None => self.nodes.push(node.clone()),
+        }
+        if let Some(before) = before
+            && before.generation != after.generation
+        {
+            let lowest = self.generations.entry(node.clone()).or_insert(before.generation);
+            *lowest = after.generation.min(*lowest);
         }
         if self.services.len() > Self::MAX_TRACKED {
             *self = Self { is_all: true, ..Self::default() };
@@ -52,7 +61,7 @@ impl Observations {
 
     /// Returns the services whose endpoints may differ from those at the last call, when the state was `before`; `None` for all.
     pub fn take_changed_services(&mut self, before: &State, after: &State) -> Option<BTreeSet<ServiceName>> {
-        let ChangedServices { mut services, mut nodes, is_all } = std::mem::take(&mut self.changed);
+        let ChangedServices { mut services, mut nodes, generations, is_all } = std::mem::take(&mut self.changed);
         let spec = |state: &State| state.spec.as_ref().map(Arc::as_ptr);
         let is_recovering = before.recovery.is_some() || after.recovery.is_some();
         if is_all || is_recovering || spec(before) != spec(after) {
@@ -77,6 +86,11 @@ impl Observations {
         }
         for node in nodes {
             services.extend(after.placed.on_node(node.as_str()).map(|(replica, _)| replica.service.clone()));
+        }
+        for (node, generation) in generations {
+            let replicas = after.placed.on_node(node.as_str()).map(|(replica, _)| replica);
+            let newer = replicas.filter(|replica| !after.has_endpoint_in(replica, node.as_str(), generation));
+            services.extend(newer.map(|replica| replica.service.clone()));
         }
         Some(services)
     }

@@ -16,6 +16,7 @@ mod reachability;
 mod recent_gap;
 mod reconnect_rate;
 mod registration;
+mod released_ports;
 #[cfg(test)]
 pub(crate) mod sample;
 mod servers;

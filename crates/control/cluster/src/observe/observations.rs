@@ -62,6 +62,7 @@ pub struct Observations {
     /// The CPU that replicas are expected to use, as learned from the history.
     pub loads: super::ExpectedLoads,
     pub(crate) spread_rounds: super::spread_rounds::SpreadRounds,
+    pub(crate) released_ports: super::released_ports::ReleasedPorts,
 }
 
 /// An event about a replica. It is recorded only if the replica is placed on that node.
@@ -101,6 +102,7 @@ impl Observations {
             watch: ServerObservations::default(),
             loads: super::ExpectedLoads::default(),
             spread_rounds: Default::default(),
+            released_ports: super::released_ports::ReleasedPorts::default(),
         }
     }
 

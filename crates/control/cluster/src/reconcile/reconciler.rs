@@ -101,6 +101,7 @@ impl Reconciler {
         conditions::evaluate(state, seen, now);
         seen.loads.update_moves(state, now);
         seen.spread_rounds.advance(state, now);
+        seen.released_ports.expire(now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
         seen.set_delisted(self.idle_timers.delisted(), now);
         if let Some(relief) = self.relief.take() {
@@ -115,6 +116,7 @@ impl Reconciler {
                 Command::System { node, .. }
                 | Command::RevertEvacuation { node, .. }
                 | Command::Lease { node, lost: false, .. } => seen.record(node, now),
+                Command::Place { changes, .. } => seen.released_ports.record(state, changes, now),
                 Command::Condition { node_condition, .. } => seen.record_condition(&node_condition.machine, now),
                 Command::Volume { step: VolumeStep::Sync { updates, .. }, .. } => {
                     let nodes: BTreeSet<&Name> =
@@ -207,10 +209,11 @@ impl Reconciler {
             (changes, PlacementOutcome { settled, unplaced })
         });
         match placing {
-            Some((changes, placing)) if !placing.settled => {
+            Some((mut changes, placing)) if !placing.settled => {
                 if let Some(release) = reservations::blocking_reservations(state, &changes, &placing.unplaced, now) {
                     return (vec![release], None);
                 }
+                seen.avoid_released_ports(state, &mut changes, now);
                 let changes = self.batches.begin(changes);
                 (vec![Command::Place { at: now, seen: state.version, changes }], Some(placing))
             }
@@ -237,6 +240,9 @@ impl Reconciler {
                 }
                 if commands.is_empty() {
                     commands.extend(self.low_priority_command(state, seen, now));
+                    if let Some(Command::Place { changes, .. }) = commands.first_mut() {
+                        seen.avoid_released_ports(state, changes, now);
+                    }
                 }
                 (commands, placing.map(|(_, placing)| placing))
             }
@@ -262,11 +268,36 @@ impl Reconciler {
 #[cfg(test)]
 mod tests {
     use icefield_api::Heartbeat;
-    use icefield_spec::Port;
+    use icefield_spec::{Port, PortRange};
 
     use super::*;
     use crate::observe::sample::heartbeat;
     use crate::state::sample::{Sample, name, replica, spec, time};
+
+    #[test]
+    fn a_released_port_goes_to_another_replica_last() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        sample.state.nodes.get_mut("n1").unwrap().capacity.ports = PortRange::new(20_000, 20_003);
+        let mut seen = Observations::new(time(0));
+        let mut reconciler = Reconciler::new();
+        let mut run_only = |service: &str, port: Port, at: u64| {
+            let mut spec = spec(&["n1"], &[(service, "a", 1)]);
+            spec.services.get_mut(service).unwrap().unit.ports.insert(name("http"), port);
+            sample.apply(&spec);
+            seen.heartbeat(&name("n1"), Heartbeat { foreign_ports: vec![20_002], ..heartbeat(vec![]) }, time(at));
+            for _ in 0..5 {
+                for command in reconciler.reconcile(&sample.state, &mut seen, &Config::default(), time(at)) {
+                    sample.done(command);
+                }
+            }
+            sample.state.placed.get(&replica(&format!("{service}/0"))).unwrap().ports["http"]
+        };
+        assert_eq!(["a", "b", "c"].map(|service| run_only(service, Port::Dynamic, 100)), [20_000, 20_001, 20_003]);
+        assert_eq!(run_only("b", Port::Dynamic, 200), 20_001, "its previous port");
+        assert_eq!(run_only("d", Port::Dynamic, 300), 20_000, "the node has no other");
+        assert_eq!(run_only("e", Port::Dynamic, 130_000), 20_001, "released long ago");
+        assert_eq!(run_only("f", Port::Fixed(20_001), 130_100), 20_001);
+    }
 
     #[test]
     fn a_port_that_a_foreign_program_uses_is_replaced() {

@@ -85,6 +85,9 @@ fn evaluate<'a>(
     if is_behind && report.is_some_and(|report| now - seen.age(node, report, now) < decided) {
         return (ReplicaHealth::Unknown, None);
     }
+    if report.is_some() && !state.has_endpoint_in(replica, node, observed.generation) {
+        return (ReplicaHealth::Unknown, None);
+    }
     let has_lasted = |report| {
         let by_now = seen.age(node, report, now) >= healthy_for;
         // One report is not enough: the replica may have brought its node down since.

@@ -176,8 +176,16 @@ fn may_still_serve(state: &State, seen: &Observations, replica: &ReplicaId, assi
     if state.nodes.get(node).is_none_or(|record| !record.lost || record.removed) || state.is_singleton(replica) {
         return false;
     }
-    let Some(observed) = seen.node(node) else { return true };
-    !observed.leaving && seen.report(node, replica).is_some_and(is_healthy)
+    let Some(observed) = seen.node(node) else { return may_have_started(state, seen, replica) };
+    !observed.leaving
+        && seen.report(node, replica).is_some_and(is_healthy)
+        && state.has_endpoint_in(replica, node, observed.generation)
+}
+
+/// Returns false if this leader has assigned the replica's endpoint itself, so that only a report can show that it is in use.
+fn may_have_started(state: &State, seen: &Observations, replica: &ReplicaId) -> bool {
+    let decision = state.placed.decision(replica);
+    decision.is_some_and(|decision| decision.endpoint_since.is_none() || decision.at <= seen.since())
 }
 
 fn serves(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &Assignment) -> bool {
@@ -185,21 +193,21 @@ fn serves(state: &State, seen: &Observations, replica: &ReplicaId, assignment: &
     if state.nodes.get(node).is_none_or(|record| record.lost) {
         return false;
     }
-    if seen.node(node).is_none() {
-        return true;
-    }
+    let Some(observed) = seen.node(node) else { return may_have_started(state, seen, replica) };
     let report = seen.report(node, replica);
     report.is_some_and(|report| is_healthy(report) && report.revision == assignment.revision)
+        && state.has_endpoint_in(replica, node, observed.generation)
 }
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::ReplicaState;
+    use icefield_api::{Heartbeat, ReplicaState};
+    use icefield_placement::{Change, ChangeKind};
 
     use super::*;
     use crate::Command;
     use crate::observe::sample::{heartbeat, report};
-    use crate::state::sample::{Sample, name, spec, time};
+    use crate::state::sample::{Sample, assignment, name, replica, spec, time};
 
     fn indexes(sample: &Sample, seen: &Observations) -> Vec<u32> {
         endpoints(&sample.state, seen, &name("web")).endpoints.iter().map(|endpoint| endpoint.index.get()).collect()
@@ -226,6 +234,48 @@ mod tests {
             [2],
             "another revision is about to go, so the silent node is the last hope"
         );
+    }
+
+    #[test]
+    fn a_new_port_is_listed_only_after_a_report_from_a_generation_that_has_it() {
+        let on = |node, port| Assignment { ports: [(name("http"), port)].into(), ..assignment(node, "a") };
+        let change = |sample: &mut Sample, kind| {
+            let changes = vec![Change { replica: replica("web/0"), kind, reason: String::new() }];
+            sample.done(Command::Place { at: time(1), seen: sample.state.version, changes });
+        };
+        let report_healthy = |sample: &Sample, seen: &mut Observations| {
+            let healthy = heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 0)]);
+            let generation = sample.state.nodes["n1"].generation;
+            seen.heartbeat(&name("n1"), Heartbeat { generation, ..healthy }, time(2));
+        };
+        for steps in [
+            vec![ChangeKind::Replace { to: on("n1", 20_000) }],
+            vec![ChangeKind::Remove { from: name("n1") }, ChangeKind::Place { to: on("n1", 20_000) }],
+            vec![
+                ChangeKind::Move { from: name("n1"), to: on("n2", 20_001) },
+                ChangeKind::Move { from: name("n2"), to: on("n1", 20_000) },
+            ],
+        ] {
+            let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 1), ("api", "a", 1)]));
+            let mut seen = Observations::new(time(0));
+            change(&mut sample, ChangeKind::Place { to: on("n1", 20_001) });
+            assert!(indexes(&sample, &seen).is_empty(), "the node has not reported");
+            assert_eq!(indexes(&sample, &Observations::new(time(5))), [0], "a new leader takes nothing away");
+            report_healthy(&sample, &mut seen);
+            sample.place("api/0", "n1");
+            assert_eq!(indexes(&sample, &seen), [0], "another replica's change does not matter");
+            for step in steps {
+                change(&mut sample, step);
+            }
+            for lost in [true, false] {
+                sample.done(Command::Lease { at: time(2), node: name("n1"), lost, reason: String::new() });
+                assert!(indexes(&sample, &seen).is_empty(), "lost: {lost}");
+            }
+            seen.take_changed_services(&sample.state, &sample.state);
+            report_healthy(&sample, &mut seen);
+            assert_eq!(indexes(&sample, &seen), [0]);
+            assert_eq!(seen.take_changed_services(&sample.state, &sample.state), Some([name("web")].into()));
+        }
     }
 
     #[test]

@@ -143,6 +143,7 @@ impl AgentLoop {
             }
             let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
             if let Some((holder, _)) = others.find(|(_, run)| run.spec.incarnation.ip == replica.ip) {
+                let holder = super::runs::name_for(id, holder);
                 return Some(format!("waiting for its address, until {holder} has stopped"));
             }
             network.attachment(id).map(|attachment| attachment.address) == replica.ip

@@ -1,10 +1,11 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
-use icefield_api::Line;
+use icefield_api::{Line, ReplicaState};
 
 use super::AgentLoop;
 use super::server_link::ServerLink;
 use crate::activation::ActivationInput;
+use crate::core::has_lost_endpoint;
 use crate::demand::DemandSource;
 use crate::servers::Report;
 
@@ -21,6 +22,15 @@ impl AgentLoop {
         for (_, report) in &mut replicas {
             report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
+            // The report carries the number of a quarantined generation, although the processes are those of an earlier one.
+            if report.state == ReplicaState::Healthy
+                && let Some(node_config) = self.generation.quarantined_config()
+                && let Some(desired) = node_config.replicas.get(&report.replica)
+                && let Some(run) = self.runs.get(&report.replica)
+                && has_lost_endpoint(&run.spec.incarnation, node_config, desired)
+            {
+                report.state = ReplicaState::Stopping;
+            }
         }
         self.update_dump_loads(&mut replicas);
         let problems = self.problems();

@@ -86,14 +86,20 @@ impl Runs {
         running.flat_map(|run| run.spec.incarnation.ports.values().copied())
     }
 
-    /// Returns the replicas whose ports are still held by a terminating replica, each with a status message.
+    /// Returns the replicas whose ports are still held by the old process of another replica, each with a status message.
     pub(super) fn waiting_for_ports(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
-        let stopping =
-            self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
-        let holders: BTreeMap<u16, &ReplicaId> =
-            stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
+        let mut holders: BTreeMap<u16, &ReplicaId> = BTreeMap::new();
+        for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
+            let planned = node_config.replicas.get(id);
+            for port in run.spec.incarnation.ports.values() {
+                if !planned.is_some_and(|planned| planned.ports.values().any(|kept| kept == port)) {
+                    holders.insert(*port, id);
+                }
+            }
+        }
         let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
             let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
+            let holder = name_for(id, holder);
             Some((id.clone(), format!("waiting for port {port}, until {holder} has stopped")))
         });
         waiting.collect()
@@ -364,4 +370,18 @@ async fn check_ports(replica: &CheckedReplica) -> CheckResult {
         }
     }
     CheckResult::Passed
+}
+
+/// Names `other` in the status of `reader`, whose team must not learn the names in other namespaces.
+pub(super) fn name_for(reader: &ReplicaId, other: &ReplicaId) -> String {
+    if reader.service.namespace() == other.service.namespace() { other.to_string() } else { "another replica".into() }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn replicas_of_other_namespaces_are_not_named() {
+        let named = |other: &str| super::name_for(&"shop/web/0".parse().unwrap(), &other.parse().unwrap());
+        assert_eq!(["shop/db/0", "blog/db/0", "db/0"].map(named), ["shop/db/0", "another replica", "another replica"]);
+    }
 }

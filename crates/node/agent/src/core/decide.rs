@@ -111,8 +111,10 @@ fn step(
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
-        // The old process keeps running as long as its successor cannot be started.
-        ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
+        // The old process keeps running as long as its successor cannot be started, unless it listens in the wrong place.
+        ReplicaTarget::Run(node_config, desired, _) if waits && !replica.is_down() => {
+            replica.incarnation.as_ref().is_some_and(|own| has_lost_endpoint(own, node_config, desired))
+        }
         ReplicaTarget::Run(node_config, desired, _) => {
             replica.incarnation.as_ref().is_none_or(|own| !own.matches_desired(node_config, desired))
         }
@@ -183,6 +185,18 @@ fn step(
         (Phase::Down { .. }, ReplicaTarget::Gone) => Some(Action::Remove { id: id.clone() }),
         (Phase::Up { .. } | Phase::Down { .. }, _) => None,
     }
+}
+
+/// Returns true if a process must not be reported as healthy any more: the servers would list it with ports or an address that it does
+/// not have, or another replica needs one of its ports.
+pub(crate) fn has_lost_endpoint(own: &Incarnation, node_config: &NodeConfig, desired: &PlannedReplica) -> bool {
+    if own.revision == desired.revision {
+        return own.ports != desired.ports || own.ip != desired.ip || own.address != node_config.address;
+    }
+    own.ports.values().any(|port| {
+        let has_port = |replica: &PlannedReplica| replica.ports.values().any(|planned| planned == port);
+        !has_port(desired) && node_config.replicas.values().any(has_port)
+    })
 }
 
 /// Returns when a replica needs the next step if no event comes before.

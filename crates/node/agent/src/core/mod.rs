@@ -12,7 +12,7 @@ mod replica;
 mod tests;
 
 pub use backoff::Timings;
-pub(crate) use decide::{Action, NodeTarget, decide};
+pub(crate) use decide::{Action, NodeTarget, decide, has_lost_endpoint};
 pub(crate) use health_state::{CheckKind, CheckResult};
 pub(crate) use input::{Event, InitialState};
 pub(crate) use node_state::NodeState;

@@ -43,6 +43,11 @@ impl GenerationSelector {
         self.current().map(|generation| &generation.config)
     }
 
+    /// Returns the node config of the newest generation, if that is not applied for now.
+    pub(crate) fn quarantined_config(&self) -> Option<&NodeConfig> {
+        self.store.quarantined().map(|generation| &generation.config)
+    }
+
     /// Returns the number of the newest generation, even if it is not applied for now; 0 if there is none.
     pub(crate) fn number(&self) -> GenerationNumber {
         self.store.number()

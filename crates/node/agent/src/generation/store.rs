@@ -61,6 +61,11 @@ impl GenerationStore {
         if self.quarantined { None } else { self.newest.as_ref() }
     }
 
+    /// Returns the newest generation, if it is quarantined.
+    pub(super) fn quarantined(&self) -> Option<&Generation> {
+        if self.quarantined { self.newest.as_ref() } else { None }
+    }
+
     /// Quarantines the newest generation: it is not applied until a newer one is accepted or [`GenerationStore::lift_quarantine`] is
     /// called.
     pub(super) const fn quarantine(&mut self) {

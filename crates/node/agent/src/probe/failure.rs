@@ -1,4 +1,5 @@
 use std::io;
+use std::net::IpAddr;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ pub(crate) enum CheckFailure {
     NoPort(Name),
     #[error("cannot connect to {target}: {source}")]
     Connect { target: Target, source: io::Error },
+    #[error("cannot connect to {target}: the port is open only on {listener}, but the program must listen on 0.0.0.0")]
+    LoopbackOnly { target: Target, listener: IpAddr },
     #[error("TLS: {0}")]
     Tls(String),
     /// The check cannot be sent as declared.

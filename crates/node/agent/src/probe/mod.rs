@@ -62,6 +62,13 @@ pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> Chec
         {
             not_listening()
         }
+        Err(CheckFailure::Connect { target, source }) if source.kind() == std::io::ErrorKind::ConnectionRefused => {
+            let failure = match timeout(health.timeout.duration(), Box::pin(target.loopback_listener())).await {
+                Ok(Some(listener)) => CheckFailure::LoopbackOnly { target, listener },
+                Ok(None) | Err(_) => CheckFailure::Connect { target, source },
+            };
+            CheckResult::Failed(failure.to_string())
+        }
         Err(failure) => CheckResult::Failed(failure.to_string()),
     }
 }

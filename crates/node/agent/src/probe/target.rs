@@ -1,5 +1,5 @@
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use icefield_runtime::launch::LaunchSpec;
@@ -41,6 +41,15 @@ impl Target {
     pub(crate) async fn connect(&self) -> Result<TcpStream, CheckFailure> {
         let connected = TcpStream::connect(&self.addresses[..]).await;
         connected.map_err(|source| CheckFailure::Connect { target: self.clone(), source })
+    }
+
+    /// Returns the loopback address on which the port is open, if it is closed on the target's own address.
+    pub(super) async fn loopback_listener(&self) -> Option<IpAddr> {
+        let port = self.addresses.iter().find(|address| !address.ip().is_loopback())?.port();
+        let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), SocketAddr::from((Ipv6Addr::LOCALHOST, port))];
+        let listener = TcpStream::connect(&loopback[..]).await.ok()?.peer_addr().ok()?;
+        // The program may have begun to listen on all addresses since the check failed.
+        self.connect().await.is_err().then_some(listener.ip())
     }
 
     /// Checks that a connection through a port forwarder stays open. The forwarder accepts every connection, and closes it if the replica

@@ -14,6 +14,7 @@ use crate::runner::tests;
 tests![
     a_port_that_is_in_use_is_named,
     a_replica_waits_for_the_port_of_one_that_is_stopping,
+    two_replicas_can_swap_their_ports,
     a_replica_that_hijacks_the_agents_port_is_killed,
     a_replica_that_hijacks_another_replicas_port_is_killed,
     the_failure_count_survives_an_agent_restart,
@@ -68,6 +69,28 @@ async fn a_replica_waits_for_the_port_of_one_that_is_stopping() {
     signal(stopping, "KILL");
     let report = fixture.report("web/2", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!(report.restarts, 0);
+}
+
+async fn two_replicas_can_swap_their_ports() {
+    let fixture = Fixture::running().await;
+    let unit = |version: u32| Unit {
+        ports: BTreeMap::from([(name("http"), Port::Dynamic)]),
+        ..sh(&format!("trap '' TERM; exec sleep 100{version}"))
+    };
+    let first = [("http", free_port())];
+    let second = [("http", free_port())];
+    fixture.want_with_ports(1, &[("api/0", &unit(1), &first), ("web/0", &unit(2), &second)]);
+    let old = [fixture.healthy("api/0").await, fixture.healthy("web/0").await];
+    fixture.want_with_ports(2, &[("api/0", &unit(1), &second), ("web/0", &unit(3), &first)]);
+    for replica in ["api/0", "web/0"] {
+        let report = fixture.report(replica, |report| report.state == ReplicaState::Stopping).await;
+        assert!(report.message.unwrap().contains("waiting for port"));
+    }
+    for pid in old {
+        signal(pid, "KILL");
+    }
+    fixture.healthy("api/0").await;
+    fixture.healthy("web/0").await;
 }
 
 async fn a_replica_that_hijacks_the_agents_port_is_killed() {

@@ -335,6 +335,9 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Exited { code: 127, left: None } => f.write_str(
+                "exited with status 127; if a command was not found, install it on the node or in the image",
+            ),
             Self::Exited { code, left: None } => write!(f, "exited with status {code}"),
             // The command has not begun yet, so only the shell that called it is known.
             Self::Exited { code, left: Some(name) } if ["sh", "bash", "dash"].contains(&name.as_str()) => write!(

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
+use icefield_plan::GenerationNumber;
 use icefield_spec::{Name, ServiceName, Timestamp};
 
 use crate::state::event::{EventBatch, EventDetails};
@@ -32,18 +33,18 @@ impl State {
             match kind {
                 ChangeKind::Place { to } => {
                     nodes.insert(to.node.clone());
-                    self.put(version, replica, to, Decision { reason, at });
+                    self.put(version, replica, to, reason, at);
                 }
                 ChangeKind::Move { from, to } => {
                     nodes.insert(from);
                     nodes.insert(to.node.clone());
-                    self.put(version, replica, to, Decision { reason, at });
+                    self.put(version, replica, to, reason, at);
                 }
                 ChangeKind::Replace { to } => {
                     nodes.insert(to.node.clone());
                     // The reason explains the choice of the node, which stays the same.
                     let reason = self.placed.decision(&replica).map_or(reason, |before| before.reason.clone());
-                    self.put(version, replica, to, Decision { reason, at });
+                    self.put(version, replica, to, reason, at);
                 }
                 ChangeKind::Remove { from } => {
                     self.record_former_holder(&replica, &from);
@@ -67,7 +68,14 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    fn put(&mut self, version: StateVersion, mut replica: ReplicaId, mut to: Assignment, decision: Decision) {
+    fn put(
+        &mut self,
+        version: StateVersion,
+        mut replica: ReplicaId,
+        mut to: Assignment,
+        reason: String,
+        at: Timestamp,
+    ) {
         // Intern the names: each one in a command is a separate allocation, and a million replicas would retain them.
         if let Some((service, _)) = self.services.get_key_value(&replica.service) {
             replica.service = service.clone();
@@ -78,7 +86,28 @@ impl State {
         self.hold(&replica, &to);
         self.note_attempt(&replica, &to);
         self.forget_restart(&replica);
+        let decision = Decision { reason, at, endpoint_since: self.endpoint_since(&replica, &to) };
         self.placed.put(version, replica, to, decision);
+    }
+
+    /// Returns [`Decision::endpoint_since`] for a replica that is about to be assigned `to`.
+    fn endpoint_since(&self, replica: &ReplicaId, to: &Assignment) -> Option<GenerationNumber> {
+        if to.ports.is_empty() && !self.unit(&replica.service, to.revision)?.unit.run.has_own_network() {
+            return None;
+        }
+        if self.placed.get(replica).is_some_and(|before| before.node == to.node && before.ports == to.ports)
+            && let Some(since) = self.placed.decision(replica).and_then(|before| before.endpoint_since)
+        {
+            return Some(since);
+        }
+        Some(self.nodes.get(&to.node)?.generation.next())
+    }
+
+    /// Returns true if the replica has its current ports and address in `generation` of `node`. A report from an earlier generation
+    /// may be about a process that listens elsewhere.
+    pub(crate) fn has_endpoint_in(&self, replica: &ReplicaId, node: &str, generation: GenerationNumber) -> bool {
+        self.nodes.get(node).is_some_and(|record| record.generation == generation)
+            || self.placed.decision(replica).is_some_and(|decision| decision.endpoint_since <= Some(generation))
     }
 
     /// Rejects changes that were decided before something that placement depends on changed.

@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Placement, ReplicaId};
+use icefield_plan::GenerationNumber;
 use icefield_spec::{Name, ServiceName, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,9 @@ pub struct Decision {
     pub reason: String,
     /// The time when the replica was placed, replaced or restarted last.
     pub at: Timestamp,
+    /// The node's first generation in which the replica has its current ports and address; `None` if it has neither.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint_since: Option<GenerationNumber>,
 }
 
 #[derive(Deserialize)]
@@ -134,7 +138,7 @@ mod tests {
     use crate::state::sample::{assignment, replica, time, version};
 
     fn decision(reason: &str) -> Decision {
-        Decision { reason: reason.into(), at: time(7) }
+        Decision { reason: reason.into(), at: time(7), endpoint_since: None }
     }
 
     #[test]

@@ -315,6 +315,22 @@ fn a_draining_replica_that_is_reassigned_keeps_running() {
 }
 
 #[test]
+fn a_draining_replica_that_waits_for_another_port_does_not_become_healthy_again() {
+    let mut world = up(&called(1));
+    world.at(500);
+    world.plan = Some(node_config(&[]));
+    assert_eq!(world.reconcile(), NOTHING);
+    let id: ReplicaId = "web/0".parse().unwrap();
+    let mut plan = node_config(&[("web/0", &called(1))]);
+    plan.replicas.get_mut(&id).unwrap().ports.insert(name("http"), 20_001);
+    world.plan = Some(plan);
+    world.state.set_waiting([(id, "waiting for port 20001".to_owned())].into());
+    assert_eq!(world.reconcile(), NOTHING);
+    assert_eq!(world.report(), "stopping 0: waiting for port 20001");
+    assert_eq!(world.at(2_500), ["stop web/0"]);
+}
+
+#[test]
 fn a_replica_that_exits_while_draining_is_replaced_immediately() {
     let mut world = up(&called(1));
     world.at(500);
