@@ -42,12 +42,30 @@ fn init_warns_of_guesses_and_risks() {
     for (directory, name, text, warning) in [
         ("program", "Procfile", "web: ./serve\nrelease: ./migrate\n", ".env is deployed"),
         ("compose", "compose.yaml", "services: {a: {image: a, restart: always}, b: {image: b}}", "! b will stay down"),
+        ("node", "package.json", r#"{"scripts": {"start": "a"}, "dependencies": {"a": "1"}}"#, "delays waking"),
         ("flake", "flake.nix", "{ outputs = _: { packages.x.default = import ./.; }; }", "is a guess"),
     ] {
         environment.write(&format!("{directory}/{name}"), text);
         assert_has(&environment.ok(["init", directory]), &[warning]);
     }
     assert_has(&environment.ok(["check", "program"]), &["1 service with 1 replica, 1 job"]);
+}
+
+#[test]
+fn a_procfile_that_calls_python_gets_a_virtual_environment() {
+    let environment = TestEnvironment::new();
+    for (directory, procfile, expected) in [
+        ("direct", "web:python app.py", true),
+        ("shebang", "web: ./app.py", true),
+        ("script", "web: sh start.sh", true),
+        ("versioned", "# python\nweb: python3 app.py", false),
+    ] {
+        environment.write(&format!("{directory}/app.py"), "#!/usr/bin/env python\n");
+        environment.write(&format!("{directory}/start.sh"), "exec python app.py\n");
+        let file = environment.write(&format!("{directory}/Procfile"), procfile).with_file_name("icefield.star");
+        assert!(!environment.ok(["init", directory]).contains("delays waking"));
+        assert_eq!(fs::read_to_string(file).unwrap().contains("python3 -m venv"), expected, "{procfile}");
+    }
 }
 
 #[test]

@@ -130,7 +130,7 @@ mod platforms {
         let cluster = anna.start_dev(&environment, &["--servers", "1"]);
         let app = "import http.server, os\nhttp.server.test(http.server.SimpleHTTPRequestHandler, port = int(os.environ['PORT']), \
                bind = os.environ['ICEFIELD_ADDRESS'])\n";
-        let procfile = "release: echo \"migrating $ICEFIELD_SERVICE\"\nweb: python3 serve.py\n";
+        let procfile = "release: echo \"migrating $ICEFIELD_SERVICE\"\nweb: python serve.py\n";
         for (name, files) in [
             ("static", vec![("public/index.html", "static")]),
             ("python", vec![("app.py", app), ("index.html", "python")]),

@@ -6,7 +6,7 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
-use icefield_lab::require;
+use icefield_lab::{TestImage, TestRegistry, require};
 
 use super::{assert_has, declaring};
 use crate::common::git::Pusher;
@@ -25,6 +25,11 @@ fn cluster(more: &str) -> SecureCluster {
 
 /// Starts the endpoint of a server as the process `git-SERVER`, and returns its ports for SSH and HTTPS.
 fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
+    endpoint_with(cluster, server, &[])
+}
+
+/// Like [`endpoint`], with further options of `git serve`.
+fn endpoint_with(cluster: &mut SecureCluster, server: &str, options: &[&str]) -> [u16; 2] {
     let [ssh, https] = ["ssh", "https"].map(|kind| cluster.address(&format!("{kind}-{server}")));
     let mut arguments: Vec<OsString> =
         ["git", "serve", "--server", &cluster.url(server), "--ssh", &ssh, "--https", &https].map(Into::into).into();
@@ -34,6 +39,7 @@ fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
         "--socket".into(),
         cluster.environment.path(&format!("{server}.sock")).into(),
     ]);
+    arguments.extend(options.iter().copied().map(OsString::from));
     cluster.spawn(&format!("git-{server}"), arguments);
     wait_for("the endpoint", || TcpStream::connect(&ssh).is_ok());
     [ssh, https].map(|address| address.rsplit_once(':').unwrap().1.parse().unwrap())
@@ -46,6 +52,28 @@ fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pus
     let token =
         cluster.token(&[&["auth", "token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
     (pusher, token)
+}
+
+#[test]
+fn a_plain_compose_project_is_admitted_under_a_memory_quota() {
+    require::programs(&["podman", "/bin/busybox"]);
+    let registry = TestRegistry::start();
+    registry.push("library/busybox", "1.37", &TestImage::busybox());
+    let mut cluster = cluster("namespace(\"blog\", memory = \"2GiB\")\n");
+    cluster.environment.set("ICEFIELD_REGISTRY_MIRROR", format!("http://{}", registry.address()));
+    // The registry is on loopback.
+    let [port, _] = endpoint_with(&mut cluster, "s1", &["--build-network", "host"]);
+    let (bob, _) = user(&cluster, "bob", &["--role", "deployer", "--namespace", "blog"], port);
+    bob.commit(&[(
+        "compose.yaml",
+        "services: {web: {image: 'busybox:1.37'}, api: {image: 'busybox:1.37', mem_limit: 128m}}",
+    )]);
+    let said = bob.push("blog", "-o dry-run main main:staging");
+    assert_has(&said, &["web: limited to 256 MiB", "+ service blog/api", "+ service blog-staging/web"]);
+    assert!(!said.contains("memory_limit"), "{said}");
+
+    bob.commit(&[("icefield.star", &declaring("a").replace("cpu =", "memory_limit = \"unlimited\", cpu ="))]);
+    bob.refused("blog", "-o dry-run main", "remove memory_limit");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Detects the application type of a repository without `icefield.star`, and generates one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
 use icefield_compose::notes::Severity;
-use icefield_spec::{Name, RepositoryName, Spec};
+use icefield_spec::{Name, Quota, RepositoryName, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::PushError;
@@ -20,8 +20,8 @@ pub enum Proposal {
         found: &'static str,
         /// The text of `icefield.star`.
         starlark: String,
-        /// A guess or a risk that the user should review.
-        warning: Option<String>,
+        /// The guesses and risks that the user should review.
+        warnings: Vec<String>,
     },
 }
 
@@ -60,7 +60,7 @@ const SITES: [(&str, &str); 4] =
     [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
 
 /// Generates a configuration from the files of a repository. The team name becomes the cluster name under `icefield dev`. A Compose
-/// project consumes the `variables` of the push.
+/// project consumes the `variables` of the push, and gets the memory limits that the `quota` of its namespace requires.
 ///
 /// # Errors
 /// The application type cannot be detected, or the Compose file or Procfile is invalid.
@@ -69,6 +69,7 @@ pub fn propose(
     files: &dyn ProjectFiles,
     variables: &mut BTreeMap<String, String>,
     exposure: Exposure,
+    quota: Option<&Quota>,
 ) -> Result<Proposal, PushError> {
     let name = &repository.team;
     let setup = Setup::of(repository, files, exposure);
@@ -76,34 +77,40 @@ pub fn propose(
     let read = |path: &str| {
         files.read(path).ok_or_else(|| PushError::rejected(format!("{path} must be a text file of at most 1 MiB")))
     };
-    let application = |found, services: String, warning: Option<String>| {
+    let application = |found, services: String, warnings: Vec<String>| {
         let fleet =
             format!("# For `icefield dev`; a push ignores these two lines.\ncluster(\"{name}\")\nnode(\"dev\")");
-        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}"), warning })
+        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}"), warnings })
     };
+    let mut program_warnings = Vec::new();
+    if setup.starts_slowly {
+        program_warnings.push(SLOW_START_WARNING.to_owned());
+    }
     // Unlike a static site, a program does not publish the file, and may need it.
-    let dotenv_warning = has(".env").then(|| {
-        ".env is deployed with the program; to leave it out, write directory(\".\", exclude = [\".env*\"])".to_owned()
-    });
+    if has(".env") {
+        let warning =
+            ".env is deployed with the program; to leave it out, write directory(\".\", exclude = [\".env*\"])";
+        program_warnings.push(warning.to_owned());
+    }
     if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
         return Ok(Proposal::Application {
             found,
-            starlark: compose(name, files, std::mem::take(variables), exposure)?,
-            warning: None,
+            starlark: compose(name, files, std::mem::take(variables), exposure, quota)?,
+            warnings: Vec::new(),
         });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, container(&setup.name("web"), &read(found)?, exposure), None);
+        return application(found, container(&setup.name("web"), &read(found)?, exposure), Vec::new());
     }
     if has("Procfile") {
-        return application("Procfile", procfile(&read("Procfile")?, &setup)?, dotenv_warning);
+        return application("Procfile", procfile(&read("Procfile")?, &setup)?, program_warnings);
     }
     let flake = files.read("flake.nix").unwrap_or_default();
     if flake.contains("nixosConfigurations") {
         return Ok(Proposal::Flake);
     }
     if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
-        return application("package.json", setup.service("web", "npm start", ""), dotenv_warning);
+        return application("package.json", setup.service("web", "npm start", ""), program_warnings);
     }
     // Scripts next to `index.html` are assets of the site, not servers.
     let is_site = has("index.html") && !has("package.json");
@@ -111,16 +118,16 @@ pub fn propose(
         ENTRY_POINTS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
     {
         let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
-        return application(found, setup.with_python_library(server).service("web", &command, ""), dotenv_warning);
+        return application(found, setup.with_python_library(server).service("web", &command, ""), program_warnings);
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure), None),
+        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure), Vec::new()),
         // Last, because it needs Nix on the servers, and a guess.
         None if has_packages(&flake) => {
             let program = flake_program(&flake).unwrap_or(repository.name.as_ref().unwrap_or(name).as_str());
             let warning =
                 format!("the program's name is a guess; change it in nix() if the package has no bin/{program}");
-            application("flake.nix", flake_package(&setup.name("web"), program, exposure), Some(warning))
+            application("flake.nix", flake_package(&setup.name("web"), program, exposure), vec![warning])
         }
         None => Err(PushError::rejected(
             "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
@@ -147,6 +154,7 @@ fn compose(
     files: &dyn ProjectFiles,
     mut environment: BTreeMap<String, String>,
     exposure: Exposure,
+    quota: Option<&Quota>,
 ) -> Result<String, PushError> {
     // The real location of the checkout must not influence the result.
     const DIRECTORY: &str = "/repository";
@@ -156,6 +164,7 @@ fn compose(
         environment,
         name: Some(team.to_string()),
         route_website: exposure == Exposure::Route,
+        reserve_memory_limits: quota.is_some_and(|quota| quota.memory.is_some() && !quota.privileged),
         ..ComposeOptions::default()
     };
     let conversion = convert(&options, files)
@@ -216,6 +225,21 @@ fn has_requirements(files: &dyn ProjectFiles) -> bool {
     files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement))
 }
 
+/// Returns true if the Procfile, or a script that it names, has the word `python`.
+fn calls_unversioned_python(files: &dyn ProjectFiles) -> bool {
+    let has_python = |script: &str| script_words(script).any(|word| word == "python");
+    let procfile = files.read("Procfile").unwrap_or_default();
+    let may_be_script = |word: &&str| !word.starts_with('/') && (word.contains('/') || word.ends_with(".sh"));
+    let paths: BTreeSet<&str> = script_words(&procfile).filter(may_be_script).collect();
+    has_python(&procfile) || paths.iter().filter_map(|path| files.read(path)).any(|script| has_python(&script))
+}
+
+/// Splits a script into words, including its shebang but no comment lines.
+fn script_words(script: &str) -> impl Iterator<Item = &str> {
+    let lines = script.lines().filter(|line| line.starts_with("#!") || !line.trim_start().starts_with('#'));
+    lines.flat_map(|line| line.split([' ', '\t', ':', ';', '&', '|', '(', '"', '\'']))
+}
+
 /// Returns true if a flake has the output `packages`, as opposed to the list of that name in a development shell. It goes by the text,
 /// because detection runs without Nix and without a network.
 fn has_packages(flake: &str) -> bool {
@@ -254,7 +278,7 @@ fn without_version(name: &str) -> &str {
 
 fn flake_package(name: &str, program: &str, exposure: Exposure) -> String {
     format!(
-        "service({name},\n    # The program must be in the package's bin/, and listen on $PORT.\n    \
+        "service({name},\n    # The program must be in the package's bin/, and listen on 0.0.0.0:$PORT.\n    \
          run = nix(\".#default\", [{}]),\n    \
          ports = {{\"http\": dynamic()}}, env = {{\"PORT\": \"$PORT_HTTP\"}},\n    \
          health = tcp(\"http\"), memory = \"512MiB\",{}\n)\n",
@@ -314,18 +338,23 @@ fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
 struct Setup<'a> {
     /// The service name prefix, for a team's additional repositories.
     prefix: Option<&'a Name>,
-    /// The commands that install dependencies at replica startup.
+    /// The commands that prepare the application at replica startup.
     steps: Vec<String>,
+    /// True if the steps download or build something.
+    starts_slowly: bool,
     exposure: Exposure,
 }
 
 const PIP: &str = "pip install -q -r requirements.txt";
+const ACTIVATE_VENV: &str = ". .venv/bin/activate";
+const SLOW_START_WARNING: &str = "pip or npm runs whenever a replica starts, which also delays waking under auto(min = 0); \
+                                  a Dockerfile installs and builds only once";
 
 impl<'a> Setup<'a> {
     fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles, exposure: Exposure) -> Self {
         let mut steps = Vec::new();
         if has_requirements(files) {
-            steps.extend(["python3 -m venv .venv", ". .venv/bin/activate", PIP]);
+            steps.extend(["python3 -m venv .venv", ACTIVATE_VENV, PIP]);
         }
         if let Some(package) = package_json(files) {
             if ["dependencies", "devDependencies"]
@@ -342,7 +371,13 @@ impl<'a> Setup<'a> {
                 steps.push("npm run build");
             }
         }
-        Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect(), exposure }
+        let starts_slowly = !steps.is_empty();
+        // Debian has only `python3`. A virtual environment adds `python`, and without pip it needs no download.
+        if !has_requirements(files) && calls_unversioned_python(files) {
+            steps.extend(["python3 -m venv --without-pip --system-site-packages .venv", ACTIVATE_VENV]);
+        }
+        let steps = steps.into_iter().map(String::from).collect();
+        Self { prefix: repository.name.as_ref(), steps, starts_slowly, exposure }
     }
 
     /// Installs an extra library in addition to `requirements.txt`.
@@ -378,10 +413,10 @@ impl<'a> Setup<'a> {
 
     /// Generates a service definition. The `web` service gets a port.
     fn service(&self, name: &str, command: &str, more: &str) -> String {
-        let grace = if self.steps.is_empty() { "" } else { ", grace = \"5m\"" };
+        let grace = if self.starts_slowly { ", grace = \"5m\"" } else { "" };
         let rest = match name {
             "web" => format!(
-                "\n    # The program must listen on $PORT.\n    \
+                "\n    # The program must listen on 0.0.0.0:$PORT.\n    \
                  ports = {{\"http\": dynamic()}}, health = tcp(\"http\"{grace}),\n    \
                  env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},{}",
                 self.exposure.routes()

@@ -192,7 +192,11 @@ mod platforms {
 
         // A second installation keeps the operator's changes to the fleet.
         let install = PAGE.lines().find(|line| line.starts_with("$ icefield install")).unwrap();
-        tutorial.replay(install);
+        tutorial.replay(&format!(
+            "{install}\n{VPS} will be a server and a node of its existing cluster…\n+ keep the applied fleet…"
+        ));
+        tutorial.replay("$ icefield cluster security check\nwarn  3.1…");
+        tutorial.run(&tutorial.operator, &format!("ssh root@{VPS} icefield cluster security check | grep 'pass  2.7'"));
         tutorial.run(
             &tutorial.operator,
             "grep namespace fleet.star; icefield plan fleet.star; curl -fsS https://shop.example.com",

@@ -106,6 +106,48 @@ mod platforms {
     }
 
     #[test]
+    fn the_address_is_found_without_iproute2() {
+        let vps = public_machine(&Network::new(), "vps", VPS);
+        vps.copy_program();
+        let install =
+            "unshare --mount sh -c 'mount --bind /dev/null /bin/ip && icefield install --new-cluster --dry-run'";
+        let plan = vps.shell().run(install);
+        assert!(plan.contains(&format!("as vps at {VPS}")), "{plan}");
+
+        vps.shell().run("ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0");
+        let refusal = vps.shell().try_run(install).unwrap_err();
+        assert!(refusal.contains("install iproute2"), "{refusal}");
+    }
+
+    #[test]
+    fn the_security_check_skips_daemons_in_containers() {
+        let laptop = Machine::new(&Network::new(), "laptop");
+        laptop.copy_program();
+        let shell = laptop.shell();
+        shell.run(
+            "systemd-run unshare --pid --fork --mount-proc $(command -v icefield) server --new-cluster --name nested \
+             --listen 127.0.0.1:7800 --data /root/nested",
+        );
+        wait_for("the server", || shell.try_run("test -e /root/nested/admin-token"));
+        let report = shell.run("icefield cluster security check");
+        assert!(report.contains("run this as root on each server and node"), "{report}");
+    }
+
+    #[test]
+    fn a_loopback_listener_and_a_missing_command_are_explained() {
+        const MISTAKES: &str = r#"
+service("local", run = exec(["sh", "-c", serve("-b 127.0.0.1 $PORT_HTTP")]), ports = {"http": dynamic()}, health = tcp("http"))
+service("missing", run = exec(["sh", "-c", "no-such-command"]))
+"#;
+        let vps = install_vps(&Network::new());
+        let shell = vps.shell();
+        shell.run(&format!("cat >> icefield.star <<'END'{MISTAKES}END\nicefield apply --yes --no-wait"));
+        for (service, advice) in [("missing", "install it on the node"), ("local", "open only on 127.0.0.1")] {
+            wait_for(advice, || shell.try_run(&format!("icefield status {service} | grep '{advice}'")));
+        }
+    }
+
+    #[test]
     fn machines_rejoin_with_their_volumes_after_a_restore_without_secrets() {
         let network = Network::new();
         let vps = install_vps(&network);

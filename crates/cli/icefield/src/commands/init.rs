@@ -45,8 +45,8 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
             .map_err(|error| CommandError::caused_by("cannot name the project", &error).hint("pass --name"))?,
     };
     let files = ComposeDirectory::confined(directory.clone());
-    let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route)?;
-    let Proposal::Application { found, starlark, warning } = proposal else {
+    let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route, None)?;
+    let Proposal::Application { found, starlark, mut warnings } = proposal else {
         output::line("found NixOS hosts, which become nodes; to push them as virtual machines, you need no file")?;
         return import::hosts_of_flake(&directory, &file);
     };
@@ -55,7 +55,7 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
         .load()
         .map_err(|error| error.hint("edit it, and run `icefield check`"))?;
     output::line(&format!("{} found {found}, and wrote {}", style("✓").green(), file.display()))?;
-    let mut warnings: Vec<String> = warning.into_iter().chain(restart_warning(&evaluated.spec)).collect();
+    warnings.extend(restart_warning(&evaluated.spec));
     let is_dotenv = |path: &PathBuf| path.to_string_lossy().contains(".env") && path.exists();
     if FILE_NAMES.contains(&found) && files.into_accessed().iter().any(is_dotenv) {
         let warning = "it may have values from .env files; replace passwords by secret(\"NAME\") before you commit it";

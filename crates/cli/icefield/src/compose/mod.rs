@@ -119,6 +119,7 @@ impl ComposeProject {
             profiles: arguments.profile.clone(),
             name: arguments.project_name.clone(),
             route_website: false,
+            reserve_memory_limits: false,
         };
         let reads_stdin = options.files.iter().any(|file| file == "-");
         Ok(Self { options, stdin: reads_stdin.then(crate::stdin::text).transpose()? })

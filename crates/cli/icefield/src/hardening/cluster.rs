@@ -1,6 +1,6 @@
 //! Section 3: settings that an admin makes for the whole cluster.
 
-use icefield_api::{AuditEntry, CaStatus, JoinTokenStatus, UserTokenStatus};
+use icefield_api::{AuditEntry, CaStatus, JoinTokenStatus, Role, UserTokenStatus};
 use icefield_spec::{Millis, Spec, SystemUser, Timestamp, Unit};
 
 use super::{Finding, Outcome};
@@ -33,6 +33,9 @@ pub(crate) struct ClusterFacts {
     pub(crate) is_key_exported: bool,
 }
 
+/// The user to whom `icefield install --domain` gives the operator's SSH keys.
+pub(crate) const DEPLOYER: &str = "deployer";
+
 /// Checks a cluster at `now`.
 pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {
     vec![
@@ -47,12 +50,22 @@ pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {
 
 fn token_expiry(tokens: &[UserTokenStatus]) -> Finding {
     let non_expiring = tokens.iter().filter(|token| token.secrets.iter().any(|(_, expires)| expires.is_none()));
+    // The installer discards this user's token. That cannot be verified here, so a warning remains.
+    let is_from_install = |token: &UserTokenStatus| {
+        token.name.as_str() == DEPLOYER && token.role == Role::Deployer && !token.ssh_keys.is_empty()
+    };
+    let mut outcome = Outcome::Fail;
+    let mut remedy = "icefield auth token rotate NAME";
+    if non_expiring.clone().all(is_from_install) {
+        outcome = Outcome::Warn;
+        remedy = "if `icefield install` created it, nobody has the token; to let its SSH keys expire: icefield auth token rotate NAME";
+    }
     Finding::new(
         "3.1",
         "Every user token expires",
-        Outcome::Fail,
+        outcome,
         non_expiring.map(|token| format!("the token of {} ({}) never expires", token.name, token.role)).collect(),
-        "icefield auth token rotate NAME",
+        remedy,
     )
 }
 
@@ -144,7 +157,7 @@ fn root_services(spec: Option<&Spec>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{AuditRecord, JoinRole, Role, SCHEMA};
+    use icefield_api::{AuditRecord, JoinRole, SCHEMA};
     use icefield_spec::{Bytes, Cpu, Name, Quota, Run, Service};
 
     use super::*;
@@ -236,6 +249,7 @@ mod tests {
         let findings = check(&bad, NOW);
         let failed: Vec<&str> = findings.iter().filter(|one| one.outcome != Outcome::Pass).map(|one| one.id).collect();
         assert_eq!(failed, ["3.1", "3.2", "3.3", "3.4", "3.6"]);
+        assert_eq!(findings[0].outcome, Outcome::Fail);
         assert_eq!(findings[3].details.len(), 2);
     }
 }

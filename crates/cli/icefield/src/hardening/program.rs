@@ -60,8 +60,8 @@ impl Role {
 }
 
 impl Daemon {
-    /// Returns all servers, agents and caches of this machine except those of `icefield dev`, and the number of processes that
-    /// this user may not examine.
+    /// Returns all servers, agents and caches of this machine except those of `icefield dev` and of containers, and the number of
+    /// processes that this user may not examine.
     ///
     /// # Errors
     /// There is no `/proc`.
@@ -97,6 +97,10 @@ impl Daemon {
             arguments.extend(values.to_string_lossy().split(',').map(|value| format!("{option}={value}")));
         }
         let status = process.status()?;
+        // The paths and the firewall of a daemon in a container are not this machine's.
+        if status.nspid.as_ref().map(Vec::len) > Process::myself()?.status()?.nspid.as_ref().map(Vec::len) {
+            return Ok(None);
+        }
         let core = process.limits()?.max_core_file_size.soft_limit;
         Ok(Some(Self {
             pid: process.pid(),

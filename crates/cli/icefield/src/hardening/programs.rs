@@ -8,7 +8,8 @@ use super::{Daemon, Finding, Outcome};
 /// Checks how `programs` run.
 pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     if programs.is_empty() {
-        let reason = "no Icefield server, agent or cache is running, or this user cannot inspect them (run as root)";
+        let reason =
+            "no Icefield server, agent or cache found on this machine; run this as root on each server and node";
         return vec![Finding::skipped("2", "Icefield's daemons on this machine are confined", reason)];
     }
     let servers = || programs.iter().filter(|program| program.role != Role::Agent);

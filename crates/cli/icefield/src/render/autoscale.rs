@@ -97,13 +97,14 @@ pub(crate) fn replay(replay: &Replay) -> String {
         "{length} of {service}, which starts in {start} and may lose {}% of its demand",
         (budget * 1e8).round() / 1e6
     );
+    let [min, max] = autoscale.bounds();
     let advice = match proposed {
         _ if *measured < autoscale.day => "Less than a day was measured, which is too little for a proposal.".into(),
         ScalingRule::Icefield => {
-            format!("Proposed: replicas = auto(min = {}, max = {}, …)", autoscale.min, autoscale.max)
+            format!("Proposed: replicas = auto(min = {min}, max = {max}, …)")
         }
         ScalingRule::Hpa => {
-            format!("Proposed: replicas = auto(min = {}, max = {}, learn = False, …)", autoscale.min, autoscale.max)
+            format!("Proposed: replicas = auto(min = {min}, max = {max}, learn = False, …)")
         }
         _ => format!("Proposed: replicas = {fixed}"),
     };

@@ -198,7 +198,11 @@ fn missing_grants(
     }
     // A quota counts requests.
     if unit.is_burstable() && quota.memory.is_some() && !quota.privileged {
-        missing.push("must have no memory_limit above its memory, because its namespace has a memory quota".into());
+        missing.push(
+            "must have no memory_limit above its memory, because its namespace has a memory quota; remove memory_limit and set \
+             memory to its peak use, or in a Compose file set mem_limit and an equal mem_reservation"
+                .into(),
+        );
     }
     // Whoever listens on port 80 or 443 can obtain a certificate for any host name that points to the node.
     for port in unit.host_ports().values().filter_map(|port| port.number()) {

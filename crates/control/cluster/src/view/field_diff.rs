@@ -24,9 +24,27 @@ const OMITTED_KEYS: [&str; 10] =
 pub(super) fn fields(old: &impl Serialize, new: &impl Serialize) -> Vec<FieldChange> {
     let mut found = Vec::new();
     if let (Ok(old), Ok(new)) = (serde_json::to_value(old), serde_json::to_value(new)) {
-        walk(&mut found, "", Some(&with_auto(old)), Some(&with_auto(new)));
+        walk(&mut found, "", Some(&as_written(old)), Some(&as_written(new)));
     }
     found
+}
+
+/// Rewrites the fields that a spec stores differently from the user's file.
+fn as_written(mut declared: Value) -> Value {
+    if let Some(autoscale) = declared.get_mut("autoscale")
+        && !autoscale["idle"].is_null()
+    {
+        // The stored minimum is that of the service while it is awake.
+        autoscale["min"] = 0.into();
+    }
+    // Only a namespace that no file declares has a team.
+    if let Some(fields) = declared.as_object_mut()
+        && let Some(Value::String(team)) = fields.get("team").cloned()
+    {
+        fields.remove("team");
+        fields.insert("implicit".into(), format!("created by deploying {team}").into());
+    }
+    with_auto(declared)
 }
 
 /// Writes the sizes of a service that the cluster chooses as they are in its file. The bare amount is only the one to begin with.
@@ -206,7 +224,7 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Dependency, SecretVersion, Service, Spread};
+    use icefield_spec::{Autoscale, Dependency, Quota, SecretVersion, Service, Spread};
 
     use super::*;
     use crate::state::sample::{name, service};
@@ -265,5 +283,21 @@ mod tests {
         let many = |text: &str| format!("{text}\n").repeat(100);
         assert_eq!(changed_lines(&many("a"), &many("b")).len(), MAX_LINES + 1);
         assert_eq!(changed_lines("a\na\n", "a\na\na\n"), ["+ a"]);
+    }
+
+    #[test]
+    fn a_service_that_scales_to_zero_has_the_minimum_zero() {
+        let [awake, sleeping] = [None, Some(Autoscale::IDLE)]
+            .map(|idle| serde_json::json!({ "autoscale": Autoscale { idle, ..Autoscale::new(1, 3) } }));
+        let changes = fields(&awake, &sleeping);
+        let min = changes.iter().find(|change| change.field == "autoscale.min").unwrap();
+        assert_eq!([min.old.as_deref(), min.new.as_deref()], [Some("1"), Some("0")]);
+    }
+
+    #[test]
+    fn a_declared_namespace_is_no_longer_implicit() {
+        let changes = fields(&Quota { team: Some(name("shop")), ..Quota::default() }, &Quota::default());
+        let removed: Vec<_> = changes.iter().map(|change| (change.field.as_str(), change.old.as_deref())).collect();
+        assert_eq!(removed, [("implicit", Some("created by deploying shop"))]);
     }
 }

@@ -11,6 +11,8 @@ use crate::yaml::Yaml;
 /// The memory request of a service without a reservation, in MiB. Compose reserves nothing, so requests are small enough for any
 /// machine that ran the project.
 const DEFAULT_MEMORY: u64 = 32;
+/// The memory limit of a service that has none and needs one for a quota, in MiB.
+const DEFAULT_MEMORY_LIMIT: u64 = 256;
 const DEFAULT_MILLICORES: u64 = 10;
 /// The memory that a container needs to start, in MiB.
 const MIN_MEMORY: u64 = 16;
@@ -59,6 +61,18 @@ impl ServiceReader<'_, '_> {
 
         let limit = self.memory("deploy.resources.limits.memory", "mem_limit");
         let request = self.memory("deploy.resources.reservations.memory", "mem_reservation");
+        if self.project.reserve_memory_limits {
+            let memory = limit.unwrap_or_else(|| request.unwrap_or(0).max(DEFAULT_MEMORY_LIMIT));
+            self.draft.memory = memory;
+            self.draft.arguments.set("memory", size(memory));
+            if limit.is_none() {
+                self.note(
+                    Changed,
+                    format!("limited to {memory} MiB under the memory quota; set mem_limit to change it"),
+                );
+            }
+            return;
+        }
         self.draft.memory = request.unwrap_or(DEFAULT_MEMORY).min(limit.unwrap_or(u64::MAX));
         self.draft.arguments.set("memory", size(self.draft.memory));
         if limit != Some(self.draft.memory) {

@@ -71,6 +71,8 @@ pub struct ComposeOptions {
     pub name: Option<String>,
     /// True to serve the project's website through the shared gateway, and to publish no ports.
     pub route_website: bool,
+    /// True to give each service a memory limit and to reserve all of it, as a memory quota requires.
+    pub reserve_memory_limits: bool,
 }
 
 /// The result of a conversion.

@@ -67,6 +67,8 @@ pub(super) struct ProjectContext<'a> {
     pub(super) notes: Notes,
     /// False if the project is reached only through the gateway.
     pub(super) publishes_ports: bool,
+    /// See [`ComposeOptions::reserve_memory_limits`].
+    pub(super) reserve_memory_limits: bool,
     /// The port that gets a route instead of being published.
     pub(super) website: Option<WebsitePort>,
 }
@@ -119,6 +121,7 @@ pub(super) fn translate(
         secrets: BTreeMap::new(),
         notes,
         publishes_ports: !options.route_website,
+        reserve_memory_limits: options.reserve_memory_limits,
         website: if options.route_website { WebsitePort::find(&services) } else { None },
     };
     let mut service_names = NameTable::new(services.keys());

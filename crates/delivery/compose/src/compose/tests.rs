@@ -210,3 +210,23 @@ fn only_an_unambiguous_public_website_gets_a_route() {
         assert_evaluates(&starlark);
     }
 }
+
+#[test]
+fn under_a_quota_each_service_reserves_its_memory_limit() {
+    let options =
+        ComposeOptions { directory: "/srv/test".into(), reserve_memory_limits: true, ..ComposeOptions::default() };
+    for (keys, expected, is_guess) in [
+        ("init: true", 256, true),
+        ("mem_reservation: 64m", 256, true),
+        ("mem_reservation: 600m", 600, true),
+        ("mem_limit: 128m", 128, false),
+        ("mem_reservation: 64m, deploy: {resources: {limits: {memory: 700m}}}", 700, false),
+    ] {
+        let text = format!("services: {{web: {{image: i, {keys}}}}}");
+        let starlark = convert(&options, &SingleFile(&text)).unwrap().starlark("test");
+        assert!(starlark.contains(&format!("memory = \"{expected}MiB\"")), "{starlark}");
+        assert!(!starlark.contains("memory_limit"), "{starlark}");
+        assert_eq!(starlark.contains("set mem_limit"), is_guess, "{starlark}");
+        assert_evaluates(&starlark);
+    }
+}

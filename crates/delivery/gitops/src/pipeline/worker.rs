@@ -168,7 +168,11 @@ fn evaluate(
         return evaluator.evaluate(directory, None, variables, team);
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure)? {
+    // The namespace of a new branch does not exist yet, and will inherit the team's quota.
+    let namespaces = &team.applied.namespaces;
+    let quota = namespaces.get(&team.namespace).or_else(|| namespaces.get(team.stack.team()));
+    let proposal = propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure, quota)?;
+    let text = match proposal {
         Proposal::Flake => {
             let name =
                 team.stack.branch.clone().map_or_else(|| Name::new(branch.as_str()), Ok).map_err(io::Error::other)?;
@@ -184,12 +188,12 @@ fn evaluate(
             let machine = FlakeMachine { namespace, name: &name, configuration: branch.as_str(), policy, applied };
             machine.starlark(&evaluator.project(directory))?
         }
-        Proposal::Application { found, starlark, warning } => {
+        Proposal::Application { found, starlark, warnings } => {
             listener.note(&format!(
                 "found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"
             ));
             listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
-            if let Some(warning) = warning {
+            for warning in warnings {
                 listener.note(&format!("! {warning}"));
             }
             starlark

@@ -14,6 +14,15 @@ use super::restore::MARKER;
 use super::{AGENT_DATA, PACKAGED_BINARY, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
 use crate::system::Context as _;
 
+/// A script that prints [`HostFacts::addresses`]. A minimal Debian has no `ip`. Its `hostname` does not name the interfaces, so it is used
+/// only if there is none to exclude.
+const LIST_ADDRESSES: &str = r#"internal='^ *(docker|podman|cni|virbr|br-|icefield|ice-)'
+    if command -v ip >/dev/null; then
+      ip -o addr show scope global | awk -v internal="$internal" '$2 !~ internal && !/ lo:ice/ { sub("/.*", "", $4); print $4 }'
+    elif ! grep -Eq "$internal" /proc/net/dev; then
+      hostname -I
+    fi"#;
+
 /// The binary that is to be installed.
 #[derive(Debug, Clone)]
 pub struct Program {
@@ -123,8 +132,7 @@ impl HostFacts {
             r#"set +e
             command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null | grep -e " --" -e "path={PROGRAM} " || cat {arguments} 2>/dev/null; }}
             echo "host=$(uname -n)"
-            echo "addresses=$(ip -o addr show scope global |
-              awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield|ice-)/ && !/ lo:ice/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
+            echo "addresses=$({LIST_ADDRESSES} | xargs)"
             [ -d /run/systemd/system ] && echo systemd=
             units=/etc/systemd/system
             [ -e /etc/NIXOS ] && units={nixos_units} && echo nixos=

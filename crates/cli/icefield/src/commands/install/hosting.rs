@@ -25,6 +25,7 @@ use crate::commands::apply::follow;
 use crate::commands::auth::token::new_token;
 use crate::commands::import;
 use crate::compose::Prerequisites;
+use crate::hardening::DEPLOYER;
 use crate::login_file::LoginFile;
 use crate::render::LiveText;
 use crate::source::Source;
@@ -32,8 +33,6 @@ use crate::{connect, output};
 
 /// The fleet's file. It is not `icefield.star`, because the working directory may be an application's.
 const FLEET_FILE: &str = "fleet.star";
-/// The user who gets the SSH keys.
-const DEPLOYER: &str = "deployer";
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(120);
 const HEADING: &str = "Hosting applications";
 
@@ -115,12 +114,14 @@ impl HostingArgs {
 }
 
 impl Hosting {
-    /// Returns the lines for the installation's plan.
-    pub(super) fn describe(&self) -> [String; 2] {
+    /// Returns the lines for the installation's plan. `is_repeated` is true if the cluster exists already.
+    pub(super) fn describe(&self, is_repeated: bool) -> [String; 2] {
+        let fleet = if is_repeated { "keep the applied fleet; if there is none, write" } else { "write" };
+        let unless = if is_repeated && !self.replaces_keys { ", unless that user exists" } else { "" };
         let keys = crate::render::count(self.keys.len() as u64, "SSH key");
         [
-            format!("write and apply {FLEET_FILE}, with a gateway for *.{} on ports 80 and 443", self.domain),
-            format!("let {keys} push to every namespace, as the user {DEPLOYER}"),
+            format!("{fleet} and apply {FLEET_FILE}, with a gateway for *.{} on ports 80 and 443", self.domain),
+            format!("let {keys} push to every namespace, as the user {DEPLOYER}{unless}"),
         ]
     }
 

@@ -16,7 +16,7 @@ use icefield_provision::install::{
 };
 use icefield_spec::{Millis, Name};
 
-use self::hosting::{Hosting, HostingArgs};
+use self::hosting::HostingArgs;
 use super::apply::confirmed;
 use super::cluster::recovery_key;
 use super::login::log_in;
@@ -126,7 +126,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     let Installation { name, address, .. } = &installation;
     let roles = [("a server", installation.server), ("a node", installation.agent)];
     let roles = roles.iter().filter(|(_, is)| *is).map(|(role, _)| *role).collect::<Vec<_>>().join(" and ");
-    let of = if arguments.new_cluster {
+    let is_repeated = arguments.new_cluster && survey.server_has_state && !installation.retires_server;
+    let of = if is_repeated {
+        "its existing cluster".into()
+    } else if arguments.new_cluster {
         "a new cluster".into()
     } else {
         format!("the cluster at {}", installation.servers[0])
@@ -139,7 +142,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             Ok(0)
         };
     }
-    output::line(&format!("{place} will become {roles} of {of}, as {name} at {address}:"))?;
+    let verb = if is_repeated { "be" } else { "become" };
+    output::line(&format!("{place} will {verb} {roles} of {of}, as {name} at {address}:"))?;
     if installation.rejoins {
         let reason = if arguments.rejoin {
             ", and stop the replicas that this cluster does not know"
@@ -157,7 +161,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             output::print(&unit.text.lines().map(|line| format!("    {line}\n")).collect::<String>())?;
         }
     }
-    for line in hosting.iter().flat_map(Hosting::describe) {
+    for line in hosting.iter().flat_map(|hosting| hosting.describe(is_repeated)) {
         output::line(&format!("{} {line}", style("+").green()))?;
     }
     if arguments.dry_run {
@@ -371,6 +375,10 @@ impl InstallArgs {
             preferred = dialled.filter(|address| is_public(*address)).or(public);
         }
         let address = preferred.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
+            if survey.addresses.is_empty() {
+                return CommandError::new(format!("cannot find an address of {place}"))
+                    .hint("install iproute2 there, or pass the address with --address");
+            }
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
                 .hint("choose one with --address")
