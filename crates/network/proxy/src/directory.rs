@@ -62,7 +62,9 @@ impl ReplicaRegistry {
 
     /// Finishes a table. Returns the replicas that are no longer listed.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Arc<Replica>> + use<> {
-        self.on_demand.retain(|key, _| self.balancers.get(key).is_some_and(|used| !used.on_demand.is_empty()));
+        let unused =
+            self.on_demand.extract_if(|key, _| self.balancers.get(key).is_none_or(|used| used.on_demand.is_empty()));
+        unused.for_each(|(_, backend)| backend.close());
         self.balancers.clear();
         std::mem::take(&mut self.previous_replicas).into_values()
     }

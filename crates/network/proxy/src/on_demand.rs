@@ -62,6 +62,12 @@ impl OnDemandBackend {
         delisted.extend(before.replicas().filter(|replica| !listed.contains(&replica.address)).map(Arc::downgrade));
     }
 
+    /// Ends the wait of all held requests, because no routing table will give this backend a replica.
+    pub(crate) fn close(&self) {
+        self.queue.close();
+        self.replicas.send_modify(|_| ());
+    }
+
     pub(crate) fn record_request(&self) {
         if !self.is_requested.swap(true, Relaxed) && !self.is_reported.load(Relaxed) {
             NEW_DEMAND.notify_one();
@@ -94,7 +100,7 @@ pub(crate) struct HeldRequest {
 
 impl HeldRequest {
     /// Waits for a replica of the balancer's first on-demand backend. Returns `None` if it has no such backend, too many requests wait
-    /// already, or the time is up.
+    /// already, the backend is closed, or the time is up.
     pub(crate) async fn wait(&mut self, balancer: &Balancer) -> Option<Load> {
         let backend = balancer.on_demand.first()?;
         let _permit = backend.queue.try_acquire().ok()?;
@@ -105,7 +111,8 @@ impl HeldRequest {
                 sleep(RETRY_INTERVAL).await;
             }
             let mut changes = backend.replicas.subscribe();
-            let replicas = changes.wait_for(|balancer| balancer.replicas().next().is_some()).await.ok()?;
+            let is_decided = |balancer: &Balancer| balancer.replicas().next().is_some() || backend.queue.is_closed();
+            let replicas = changes.wait_for(is_decided).await.ok()?;
             replicas.pick(&[], std::time::Instant::now())
         };
         timeout_at(deadline, replica).await.ok()?
@@ -140,6 +147,19 @@ mod tests {
 
     use super::*;
     use crate::balancer::Candidate;
+
+    #[tokio::test]
+    async fn a_request_stops_waiting_when_its_service_is_removed() {
+        let backend = Arc::new(OnDemandBackend::new("web".parse().unwrap()));
+        let mut balancer = Balancer::default();
+        balancer.on_demand.push(Arc::clone(&backend));
+        let held = tokio::spawn(async move { HeldRequest::default().wait(&balancer).await });
+        while backend.held() == 0 {
+            yield_now().await;
+        }
+        backend.close();
+        assert!(timeout(HOLD_TIMEOUT / 2, held).await.unwrap().unwrap().is_none());
+    }
 
     #[tokio::test]
     async fn a_bounded_number_of_requests_wait_and_count_as_demand_until_they_end() {

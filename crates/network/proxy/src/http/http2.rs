@@ -6,13 +6,14 @@ use std::error::Error as _;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 
@@ -20,25 +21,32 @@ use super::body::RequestBody;
 use super::connection::{MAX_HEAD_BYTES, MAX_SHARED_RESETS};
 use super::pool::{SendError, take_copy};
 use super::rewind::RewindableBody;
+use super::upload_stall::{Uploads, WatchedBody};
 
-pub(super) struct Http2Connection {
-    sender: SendRequest<RequestBody>,
-    streams: Arc<StreamCount>,
-}
+pub(super) struct Http2Connection(Arc<Shared>);
 
-struct StreamCount {
+struct Shared {
+    /// `None` once the connection has ended, or a request has met the replica's GOAWAY.
+    ///
+    /// There must be no clone. A request that is queued on one thread while the connection ends on another stays in hyper's channel, and
+    /// fails only when the last sender is dropped.
+    sender: Mutex<Option<SendRequest<WatchedBody>>>,
     open: AtomicUsize,
     /// The replica's `SETTINGS_MAX_CONCURRENT_STREAMS`.
     limit: AtomicUsize,
-    /// True once a request has met the replica's GOAWAY.
-    is_going_away: AtomicBool,
+    uploads: Arc<Uploads>,
+}
+
+impl Shared {
+    /// Lets no more requests in. Those that were sent go on.
+    fn close(&self) {
+        let sender = self.sender.lock().take();
+        drop(sender);
+    }
 }
 
 /// The right to one stream, until it is dropped.
-pub(super) struct StreamPermit {
-    sender: SendRequest<RequestBody>,
-    streams: Arc<StreamCount>,
-}
+pub(super) struct StreamPermit(Arc<Shared>);
 
 /// Spawns hyper's tasks, and signals whenever one has run. hyper has no other way to wait for the peer's settings.
 #[derive(Clone)]
@@ -69,34 +77,49 @@ impl Http2Connection {
         builder.max_header_list_size(MAX_HEAD_BYTES as u32).initial_max_send_streams(0);
         // A late response to a cancelled stream counts as a protocol error, unless h2 still remembers the stream.
         builder.max_concurrent_reset_streams(MAX_SHARED_RESETS).max_local_error_reset_streams(MAX_SHARED_RESETS);
-        let (sender, mut connection) = builder.handshake::<_, RequestBody>(TokioIo::new(stream)).await.ok()?;
+        let (sender, mut connection) = builder.handshake::<_, WatchedBody>(TokioIo::new(stream)).await.ok()?;
         while connection.current_max_send_streams() == 0 {
             tokio::select! {
                 _ = &mut connection => return None,
                 () = has_run.notified() => {}
             }
         }
-        let limit = AtomicUsize::new(connection.current_max_send_streams());
-        let streams = Arc::new(StreamCount { open: AtomicUsize::new(0), limit, is_going_away: AtomicBool::new(false) });
-        let shared = Arc::clone(&streams);
-        tokio::spawn(poll_fn(move |context| {
-            shared.limit.store(connection.current_max_send_streams(), Relaxed);
-            Pin::new(&mut connection).poll(context)
-        }));
-        Some(Self { sender, streams })
+        let shared = Arc::new(Shared {
+            sender: Mutex::new(Some(sender)),
+            open: AtomicUsize::new(0),
+            limit: AtomicUsize::new(connection.current_max_send_streams()),
+            uploads: Arc::default(),
+        });
+        // The connection closes when its sender is dropped, so its own task must not keep that.
+        let weak = Arc::downgrade(&shared);
+        tokio::spawn(async move {
+            let _ = poll_fn(|context| {
+                if let Some(shared) = weak.upgrade() {
+                    shared.limit.store(connection.current_max_send_streams(), Relaxed);
+                }
+                Pin::new(&mut connection).poll(context)
+            })
+            .await;
+            drop(connection);
+            if let Some(shared) = weak.upgrade() {
+                shared.close();
+            }
+        });
+        Some(Self(shared))
     }
 
-    /// Reserves a stream; `None` if the connection is full or closed.
+    /// Reserves a stream; `None` if the connection is full, stalled or closed.
     pub(super) fn reserve(&mut self) -> Option<StreamPermit> {
-        if self.is_closed() || self.streams.open.load(Relaxed) >= self.streams.limit.load(Relaxed) {
+        let shared = &self.0;
+        if self.is_closed() || shared.open.load(Relaxed) >= shared.limit.load(Relaxed) || shared.uploads.are_stalled() {
             return None;
         }
-        self.streams.open.fetch_add(1, Relaxed);
-        Some(StreamPermit { sender: self.sender.clone(), streams: Arc::clone(&self.streams) })
+        shared.open.fetch_add(1, Relaxed);
+        Some(StreamPermit(Arc::clone(shared)))
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed() || self.streams.is_going_away.load(Relaxed)
+        self.0.sender.lock().as_ref().is_none_or(SendRequest::is_closed)
     }
 }
 
@@ -106,8 +129,13 @@ impl StreamPermit {
     pub(super) async fn send(&mut self, request: &mut Request<RequestBody>) -> Result<Response<Incoming>, SendError> {
         // hyper also reports a GOAWAY that arrives just after it has queued the head, which here is the whole request.
         let head_has_effects = request.body().is_end_stream() && !request.method().is_idempotent();
-        let body = RewindableBody::wrap(request.body_mut());
-        let error = match self.sender.try_send_request(take_copy(request)).await {
+        let (body, response) = {
+            let mut sender = self.0.sender.lock();
+            let sender = sender.as_mut().ok_or(SendError::Refused)?;
+            let body = RewindableBody::wrap(request.body_mut());
+            (body, sender.try_send_request(take_copy(request).map(|body| self.0.uploads.watch(body))))
+        };
+        let error = match response.await {
             Ok(response) => {
                 if let Some(body) = body {
                     body.stop_recording();
@@ -118,7 +146,7 @@ impl StreamPermit {
         };
         let is_unprocessed = match error.error().source().and_then(|cause| cause.downcast_ref::<h2::Error>()) {
             Some(cause) if cause.is_remote() && cause.is_go_away() => {
-                self.streams.is_going_away.store(true, Relaxed);
+                self.0.close();
                 !head_has_effects
             }
             Some(cause) => cause.is_remote() && cause.reason() == Some(h2::Reason::REFUSED_STREAM),
@@ -136,6 +164,6 @@ impl StreamPermit {
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        self.streams.open.fetch_sub(1, Relaxed);
+        self.0.open.fetch_sub(1, Relaxed);
     }
 }

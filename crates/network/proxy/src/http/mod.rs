@@ -27,6 +27,7 @@ mod rewind;
 mod sticky;
 mod target;
 mod upgrade;
+mod upload_stall;
 mod upstream;
 
 pub(crate) use auth::{Users, UsersBySecret};

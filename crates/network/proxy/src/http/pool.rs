@@ -37,8 +37,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum age at which a connection is reused. It lets tunnels pick up new certificates, and a draining worker at the other end exit.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
-/// The number of HTTP/2 streams that a request tries on one replica. Healthy servers refuse some whenever they replace a connection.
-const MAX_STREAM_ATTEMPTS: usize = 3;
+/// The number of HTTP/2 streams that a request tries on one replica. A healthy server that closes each connection after N requests
+/// refuses all others that were sent with them, so a request may need a turn for every N that are ahead of it.
+const MAX_STREAM_ATTEMPTS: usize = 32;
 
 /// The identity of a client's connection. Requests carry it as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -410,9 +410,7 @@ fn an_upgrade_needs_the_whole_request_and_keeps_the_bytes_after_the_head() {
 /// Uploads `start` to a server that resets the first stream with `reason`, and then `end`. Returns the body of the second stream, if any.
 async fn upload_after_reset(start: &str, reason: h2::Reason) -> Option<Vec<u8>> {
     let backend = Backend::new().await;
-    let (mut request, mut client) = parse(&format!("{CHUNKED_POST}{:x}\r\n{start}\r\n", start.len())).await;
-    *request.version_mut() = Version::HTTP_2;
-    *request.uri_mut() = "http://a.test/".parse().unwrap();
+    let (mut request, mut client) = parse_http2(&format!("{CHUNKED_POST}{:x}\r\n{start}\r\n", start.len())).await;
     let mut lease = backend.lease();
     let (sender, mut streams) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -487,4 +485,46 @@ fn after_goaway_only_an_unprocessed_request_is_sent_again() {
             }
         });
     }
+}
+
+async fn parse_http2(text: &str) -> (Box<Request<RequestBody>>, DuplexStream) {
+    let (mut request, client) = parse(text).await;
+    *request.version_mut() = Version::HTTP_2;
+    *request.uri_mut() = "http://a.test/".parse().unwrap();
+    (request, client)
+}
+
+#[test]
+fn an_unread_upload_does_not_block_the_uploads_of_other_clients() {
+    run(async {
+        let backend = Backend::new().await;
+        let [mut first_lease, mut second_lease] = [backend.lease(), backend.lease()];
+        let (sender, mut streams) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = backend.listener.accept().await {
+                let sender = sender.clone();
+                tokio::spawn(async move {
+                    let mut connection = h2::server::handshake(socket).await.unwrap();
+                    while let Some(Ok(stream)) = connection.accept().await {
+                        sender.send(stream).unwrap();
+                    }
+                });
+            }
+        });
+        let (mut endless, mut client) = parse_http2(ENDLESS_POST).await;
+        tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(b'x'), &mut client).await });
+        tokio::spawn(async move { first_lease.send(&mut endless, None).await });
+        let (mut first, _reply) = streams.recv().await.unwrap();
+        // The server never releases these bytes, which are the initial window of the connection.
+        let mut window = 65_535;
+        while window > 0 {
+            window -= first.body_mut().data().await.unwrap().unwrap().len();
+        }
+        tokio::time::sleep(2 * crate::http::upload_stall::STALL_TIMEOUT).await;
+
+        let (mut small, _client) = parse_http2("POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\norder").await;
+        tokio::spawn(async move { second_lease.send(&mut small, None).await });
+        let (mut second, _reply) = streams.recv().await.unwrap();
+        assert_eq!(second.body_mut().data().await.unwrap().unwrap(), "order");
+    });
 }
