@@ -24,6 +24,8 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
+mod calibration;
+mod fleet_day;
 mod forecast_accuracy;
 mod learned_policy;
 mod meter;
@@ -36,6 +38,8 @@ pub mod size;
 mod trace;
 mod vertical;
 
+pub use calibration::Calibration;
+pub use fleet_day::{CpuEstimate, FleetDay};
 pub use forecast_accuracy::ForecastAccuracy;
 pub use learned_policy::LearnedPolicy;
 pub use meter::{Meter, Need, Reading, Signal};

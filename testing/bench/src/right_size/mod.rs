@@ -1,5 +1,6 @@
 //! Horizontal and vertical autoscaling, and failure prediction.
 
+mod curve;
 mod failures;
 mod planetlab;
 mod rush;
@@ -11,7 +12,7 @@ use std::time::Instant;
 
 use clap::Args;
 use icefield_autoscale::overload::{Load, LoadedNode, rebalance_moves};
-use icefield_autoscale::{LearnedPolicy, Meter, Observation, Reading, Scaler, Trace, size};
+use icefield_autoscale::{FleetDay, LearnedPolicy, Meter, Observation, Reading, Scaler, Trace};
 use icefield_spec::{Autoscale, Bytes, Cpu, Run, Service, Unit};
 use serde::Serialize;
 
@@ -24,6 +25,9 @@ pub(crate) struct RightSizeArguments {
     /// planetlab-DATE.csv.gz: a line for each machine, with its name and 288 percentages
     #[arg(long, value_name = "DIR")]
     traces: Option<PathBuf>,
+    /// Draw nodes against overload on the days of PlanetLab, as SVG into this file
+    #[arg(long, value_name = "FILE", requires = "traces")]
+    curve: Option<PathBuf>,
     /// Simulate this many failures of nodes for each share of warnings; 200 take over 15 minutes of CPU time
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     failures: Option<u32>,
@@ -36,9 +40,9 @@ pub(crate) struct RightSizeArguments {
 pub(crate) struct RightSize {
     name: &'static str,
     traces: Option<Vec<traces::TraceResults>>,
-    planetlab: Option<Vec<planetlab::PairResults>>,
+    planetlab: Option<planetlab::Results>,
     failures: Option<failures::FailureRuns>,
-    /// The time to find the sizes of 10,000 services with three replicas each, and a move against overload, from two days that were read
+    /// The time to find the sizes of 10,000 services with three replicas each, and a move against overload, from a day that was read
     /// before.
     sizes_ms: f64,
     /// The slowest of 100 steps for 10,000 services, each with a forecast.
@@ -51,7 +55,10 @@ pub(crate) struct RightSize {
 
 pub(crate) async fn measure(common: &Common, arguments: &RightSizeArguments) -> Result<RightSize, Failure> {
     let traces = arguments.traces.as_deref().map(traces::measure).transpose()?;
-    let planetlab = arguments.traces.as_deref().map(planetlab::measure).transpose()?;
+    let planetlab = arguments.traces.as_deref().map(planetlab::measure).transpose()?.flatten();
+    if let Some(file) = &arguments.curve {
+        std::fs::write(file, curve::draw(planetlab.as_ref().ok_or("--curve needs two days of PlanetLab")?)?)?;
+    }
     let failures = arguments.failures.map(failures::measure).transpose()?;
     let (decide_ms, learn_ms) = speed()?;
     let sizes_ms = speed_of_sizes();
@@ -75,26 +82,17 @@ pub(crate) async fn measure(common: &Common, arguments: &RightSizeArguments) -> 
 fn speed_of_sizes() -> f64 {
     let day: Vec<Vec<f32>> =
         (0..10_000).map(|service| (0..288).map(|at| 1.0 + ((service + at) as f32).sin()).collect()).collect();
-    let nodes: Vec<Vec<usize>> =
-        (0..1_000).map(|node| (0..30).map(|at| (node * 30 + at) % day.len()).collect()).collect();
-    let began = Instant::now();
-    let day = size::FleetDay(&day);
-    let margin = size::cpu_margin(day.utilization(&nodes, &day.shares(&nodes)));
-    let loads: Vec<Load> = day.0.iter().map(|cores| Load::from_cpu_samples(cores)).collect();
-    let loaded = |(at, services): (usize, &Vec<usize>)| {
+    let node = |node: usize| {
         // Every second node is short of CPU.
-        LoadedNode::new(Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services.clone())
+        let cpu = Cpu::from_millis(if node.is_multiple_of(2) { 32_000 } else { 64_000 });
+        LoadedNode::new(cpu, (0..30).map(|at| (node * 30 + at) % day.len()).collect())
     };
-    let loaded: Vec<LoadedNode> = nodes.iter().enumerate().map(loaded).collect();
-    black_box(rebalance_moves(
-        &loads,
-        &loaded,
-        |_, _| Some(0),
-        |from, _| (0..nodes.len()).filter(|to| *to != from).collect(),
-    ));
-    for (share, recent) in day.shares(&nodes).into_iter().zip(day.recent()) {
-        black_box(share.map(|share| size::proposed_cpu(share, margin, recent)));
-    }
+    let nodes: Vec<LoadedNode> = (0..1_000).map(node).collect();
+    let began = Instant::now();
+    let estimates = FleetDay { cores: &day, nodes: &nodes }.estimate(0.001);
+    let loads: Vec<Load> = estimates.iter().flatten().map(|estimate| estimate.load).collect();
+    let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
+    black_box(rebalance_moves(&loads, &nodes, |_, _| Some(0), others));
     (began.elapsed().as_secs_f64() * 1e3).round()
 }
 

@@ -1,4 +1,7 @@
-//! Vertical autoscaling on the PlanetLab traces: trained on one day, and evaluated on a later one.
+//! Vertical autoscaling on the PlanetLab traces. The days run in order, and every decision sees only what came before it.
+//!
+//! Each day starts with the machines that it shares with the day before, packed by the sizes learned from that. Then a rule resizes and
+//! moves them every half hour. Nodes are added when the sizes need them, as by a node autoscaler, but never removed during a day.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,9 +10,8 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use icefield_autoscale::overload::{Load, LoadedNode, growth_capacity, max_daily_moves, rebalance_moves};
-use icefield_autoscale::size::{self, FleetDay};
-use icefield_autoscale::vertical_proposal;
-use icefield_spec::{Bytes, Cpu, Size};
+use icefield_autoscale::{Calibration, CpuEstimate, FleetDay, size, vertical_proposal};
+use icefield_spec::{Bytes, Cpu, Policy, Size};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
@@ -18,98 +20,94 @@ use crate::Failure;
 
 /// A node's CPU in millicores: enough for three machines at full load.
 const NODE: u64 = 3_000;
-/// The values of a day, and those between two decisions of the leader.
+/// The samples of a day, and those between two decisions.
 const DAY: usize = 288;
 const PASS: usize = 6;
+/// The values of `max_overload` on Icefield's curve, in percent.
+const TARGETS: [f64; 6] = [3.0, 1.0, 0.3, 0.1, 0.03, 0.01];
+/// The factors on VPA's recommendation on its curves. 1 is its default.
+const VPA_FACTORS: [f64; 6] = [0.8, 0.9, 1.0, 1.1, 1.25, 1.5];
 /// The number of random subsets of the machines, and the share of them in each. They show how much of a result is chance.
 const SUBSETS: (u64, f64) = (50, 0.9);
-/// The names of the two rules that the goal compares.
-const OURS: &str = "icefield";
-const PEER: &str = "vpa, first fit";
 
 /// The cores of each machine during one day, by its name.
 type MachinesDay = BTreeMap<String, Vec<f32>>;
 
-/// The totals of each rule, by its name.
-type RuleTotals = BTreeMap<&'static str, Totals>;
-
-/// The results over a set of pairs of days.
 #[derive(Debug, Serialize)]
-pub(super) struct PairResults {
-    pairs: &'static str,
-    runs: usize,
-    /// The runs in which Icefield needed a tenth fewer nodes than the peer, and was overloaded no more of the time.
-    goal_met: usize,
-    /// The totals of all runs.
-    rules: RuleTotals,
+pub(super) struct Results {
+    /// The points of each rule.
+    pub(super) curves: BTreeMap<&'static str, Vec<Point>>,
+    subsets: usize,
+    /// The subsets on which the default target was kept.
+    target_kept: usize,
+    /// The highest overload of a subset with the default target.
+    worst_overloaded_percent: f64,
 }
 
-#[derive(Debug, Clone, Copy, Default, Serialize)]
-struct Totals {
-    nodes: usize,
+/// The result of one setting over all judged days.
+#[derive(Debug, Serialize)]
+pub(super) struct Point {
+    /// Icefield's target in percent, or the factor on VPA's recommendation.
+    pub(super) setting: f64,
+    /// The mean number of nodes.
+    pub(super) nodes: f64,
     /// The share of node time in which demand exceeded capacity.
-    overloaded_percent: f64,
+    pub(super) overloaded_percent: f64,
+    overloaded_percent_by_day: Vec<f64>,
     /// The most moves of a day, as a share of the machines.
     moved_percent: f64,
 }
 
-/// The machines that two days share.
-struct Pair {
-    days: (usize, usize),
-    learned: Vec<Vec<f32>>,
-    judged: Vec<Vec<f32>>,
+impl Point {
+    fn new(setting: f64, days: &[Fleet]) -> Self {
+        let node_samples: usize = days.iter().map(|day| day.node_samples).sum();
+        let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole as f64;
+        Self {
+            setting,
+            nodes: node_samples as f64 / (days.len() * DAY) as f64,
+            overloaded_percent: percent(days.iter().map(|day| day.overloaded).sum(), node_samples),
+            overloaded_percent_by_day: days.iter().map(|day| percent(day.overloaded, day.node_samples)).collect(),
+            moved_percent: days.iter().map(|day| percent(day.moves, day.granted.len())).fold(0.0, f64::max),
+        }
+    }
 }
 
-/// Returns the results; none if the directory has fewer than two days.
-pub(super) fn measure(directory: &Path) -> Result<Vec<PairResults>, Failure> {
+/// Returns the results; `None` unless two consecutive days in the directory share machines.
+pub(super) fn measure(directory: &Path) -> Result<Option<Results>, Failure> {
     let days = read(directory)?;
-    let pair = |(first, second): (usize, usize)| {
-        let both =
-            days[first].iter().filter_map(|(name, cores)| Some((cores.clone(), days[second].get(name)?.clone())));
-        let (learned, judged) = both.unzip();
-        Pair { days: (first, second), learned, judged }
+    let pair = |days: &[MachinesDay]| {
+        Pair(days[0].iter().filter_map(|(name, cores)| Some([&cores[..], days[1].get(name)?].concat())).collect())
     };
-    let pairs: Vec<Pair> =
-        (0..days.len()).flat_map(|second| (0..second).map(move |first| (first, second))).map(pair).collect();
-    let pairs: Vec<Pair> = pairs.into_iter().filter(|pair| !pair.learned.is_empty()).collect();
+    let pairs: Vec<Pair> = days.windows(2).map(pair).filter(|pair| !pair.0.is_empty()).collect();
     if pairs.is_empty() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
-    let margins: Vec<f32> = (0..days.len()).map(|judged| margin(&pairs, judged)).collect();
-    let run = |pair: &Pair| pair.run(margins[pair.days.1]);
-    let consecutive = || pairs.iter().filter(|pair| pair.days.0 + 1 == pair.days.1);
+    let proposals: Vec<_> = pairs.iter().map(Pair::vpa_proposals).collect();
+    let vpa = |packing| {
+        let point = |factor| {
+            let run = |(pair, proposals): (&Pair, &Vec<_>)| pair.run_vpa(proposals, factor, packing);
+            Point::new(factor, &Vec::from_iter(pairs.iter().zip(&proposals).map(run)))
+        };
+        Vec::from(VPA_FACTORS.map(point))
+    };
+    let curves = BTreeMap::from([
+        ("Icefield", TARGETS.map(|target| run_icefield(&pairs, target)).into()),
+        ("VPA, first fit", vpa(Packing::FirstFit)),
+        ("VPA, spread", vpa(Packing::Spread)),
+    ]);
+    let default = 100.0 * Policy::default().overload_target();
     let of_subset = |seed| {
         let mut random = SmallRng::seed_from_u64(seed);
-        sum(consecutive().map(|pair| run(&pair.subset(&mut random))))
+        let subset = |pair: &Pair| Pair(pair.0.iter().filter(|_| random.gen_bool(SUBSETS.1)).cloned().collect());
+        run_icefield(&Vec::from_iter(pairs.iter().map(subset)), default).overloaded_percent
     };
-    Ok(vec![
-        PairResults::new("all", vec![sum(pairs.iter().map(run))]),
-        PairResults::new("consecutive", vec![sum(consecutive().map(run))]),
-        PairResults::new("consecutive, with random subsets of the machines", (0..SUBSETS.0).map(of_subset).collect()),
-    ])
-}
-
-impl PairResults {
-    fn new(pairs: &'static str, runs: Vec<RuleTotals>) -> Self {
-        let meets_goal = |run: &&RuleTotals| {
-            run.get(OURS).zip(run.get(PEER)).is_some_and(|(ours, peer)| {
-                10 * ours.nodes <= 9 * peer.nodes && ours.overloaded_percent <= peer.overloaded_percent
-            })
-        };
-        Self { pairs, runs: runs.len(), goal_met: runs.iter().filter(meets_goal).count(), rules: sum(runs) }
-    }
-}
-
-fn sum(outcomes: impl IntoIterator<Item = RuleTotals>) -> RuleTotals {
-    let mut sums = RuleTotals::new();
-    for (rule, own) in outcomes.into_iter().flatten().filter(|(_, own)| own.nodes > 0) {
-        let sum = sums.entry(rule).or_default();
-        let overloaded = sum.overloaded_percent * sum.nodes as f64 + own.overloaded_percent * own.nodes as f64;
-        sum.nodes += own.nodes;
-        sum.overloaded_percent = overloaded / sum.nodes as f64;
-        sum.moved_percent = sum.moved_percent.max(own.moved_percent);
-    }
-    sums
+    let subsets: Vec<f64> = (0..SUBSETS.0).map(of_subset).collect();
+    Ok(Some(Results {
+        curves,
+        subsets: subsets.len(),
+        target_kept: subsets.iter().filter(|overloaded| **overloaded <= default).count(),
+        worst_overloaded_percent: subsets.iter().copied().fold(0.0, f64::max),
+    }))
 }
 
 fn read(directory: &Path) -> Result<Vec<MachinesDay>, Failure> {
@@ -130,164 +128,195 @@ fn read(directory: &Path) -> Result<Vec<MachinesDay>, Failure> {
         .collect()
 }
 
-/// Learns the margin from the pairs that do not have the day `judged`.
-fn margin(pairs: &[Pair], judged: usize) -> f32 {
-    let others = pairs.iter().filter(|pair| pair.days.0 != judged && pair.days.1 != judged);
-    let utilization = others.flat_map(|pair| {
-        let nodes = spread(&pair.sizes(1.0));
-        FleetDay(&pair.judged).utilization(&nodes, &pair.first_shares())
-    });
-    size::cpu_margin(utilization.collect())
+fn run_icefield(pairs: &[Pair], target_percent: f64) -> Point {
+    let mut calibration = Calibration::default();
+    let run = |pair: &Pair| pair.run_icefield(target_percent / 100.0, &mut calibration);
+    Point::new(target_percent, &Vec::from_iter(pairs.iter().map(run)))
 }
+
+/// The cores of each machine on two days: one to learn from, and the one that is judged.
+struct Pair(Vec<Vec<f32>>);
 
 impl Pair {
-    fn subset(&self, random: &mut SmallRng) -> Self {
-        let kept = self.learned.iter().zip(&self.judged).filter(|_| random.gen_bool(SUBSETS.1));
-        let (learned, judged) = kept.map(|(learned, judged)| (learned.clone(), judged.clone())).unzip();
-        Self { days: self.days, learned, judged }
+    /// Returns the 24 hours before the sample `time` of the judged day.
+    fn day_before(&self, time: usize) -> Vec<Vec<f32>> {
+        self.0.iter().map(|cores| cores[time..time + DAY].to_vec()).collect()
     }
 
-    fn vertical(&self) -> Vec<u64> {
-        self.learned.iter().map(|day| (vertical_proposal(day).unwrap_or(0.0) * 1e3).max(25.0).ceil() as u64).collect()
+    /// Returns VPA's recommendations in millicores, at the start of each pass.
+    fn vpa_proposals(&self) -> Vec<Vec<f64>> {
+        (0..DAY).step_by(PASS).map(|time| self.day_before(time).iter().map(|day| vpa_millis(day)).collect()).collect()
     }
 
-    /// Returns the shares that the first day gives, if its machines had the sizes of VPA.
-    fn first_shares(&self) -> Vec<Option<f32>> {
-        FleetDay(&self.learned).shares(&spread(&self.vertical()))
-    }
-
-    fn sizes(&self, margin: f32) -> Vec<u64> {
-        self.first_shares().iter().map(|share| size::proposed_cpu(share.unwrap_or(0.0), margin, 0.0).millis()).collect()
-    }
-
-    fn run(&self, margin: f32) -> RuleTotals {
-        let fixed =
-            |nodes: Vec<Vec<usize>>| self.totals(&nodes, (0..DAY).map(|time| self.overloaded(&nodes, time)).sum(), 0);
-        RuleTotals::from([
-            ("as asked", fixed(first_fit(&vec![1_000; self.learned.len()]))),
-            (PEER, fixed(first_fit(&self.vertical()))),
-            ("vpa, spread", fixed(spread(&self.vertical()))),
-            ("icefield, no changes", fixed(spread(&self.sizes(margin)))),
-            (OURS, self.adapt(margin)),
-        ])
-    }
-
-    fn overloaded(&self, nodes: &[Vec<usize>], time: usize) -> usize {
-        let used = |node: &Vec<usize>| node.iter().map(|machine| self.judged[*machine][time]).sum::<f32>();
-        nodes.iter().filter(|node| (used(node) * 1e3).round() as u64 > NODE).count()
-    }
-
-    fn totals(&self, nodes: &[Vec<usize>], overloaded: usize, moves: usize) -> Totals {
-        let overloaded_percent = 100.0 * overloaded as f64 / (nodes.len() * DAY) as f64;
-        Totals {
-            nodes: nodes.len(),
-            overloaded_percent,
-            moved_percent: 100.0 * moves as f64 / self.learned.len() as f64,
-        }
-    }
-
-    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free capacity, and machines leave nodes
-    /// that
-    /// are likely to be overloaded.
-    fn adapt(&self, margin: f32) -> Totals {
-        let sizes = self.sizes(margin);
-        let mut fleet = SizedFleet { nodes: spread(&sizes), wanted: sizes.clone(), granted: sizes };
-        let mut overloaded = 0;
-        let mut moves = 0;
-        for time in 0..DAY {
-            overloaded += self.overloaded(&fleet.nodes, time);
-            if (time + 1) % PASS != 0 {
-                continue;
+    /// Runs VPA, whose updater replaces a machine when its recommendation has changed by a tenth. Its moves are not limited.
+    fn run_vpa(&self, proposals: &[Vec<f64>], factor: f64, packing: Packing) -> Fleet {
+        let sizes = |pass: usize| Vec::from_iter(proposals[pass].iter().map(|millis| (millis * factor).ceil() as u64));
+        let mut fleet = Fleet::new(sizes(0), packing);
+        for pass in 0..DAY / PASS {
+            for (machine, size) in sizes(pass).into_iter().enumerate() {
+                if size.abs_diff(fleet.granted[machine]) * 10 > fleet.granted[machine] {
+                    fleet.replace(machine, size, packing);
+                }
             }
-            let until_now = |(old, new): (&Vec<f32>, &Vec<f32>)| [&old[time + 1..], &new[..=time]].concat();
-            let seen: Vec<Vec<f32>> = self.learned.iter().zip(&self.judged).map(until_now).collect();
-            fleet.resize(FleetDay(&seen), margin);
-            let loads: Vec<Load> = seen.iter().map(|day| Load::from_cpu_samples(day)).collect();
-            while moves < max_daily_moves(loads.len()) && fleet.relieve(&loads) {
-                moves += 1;
+            fleet.serve(self, pass * PASS);
+        }
+        fleet
+    }
+
+    /// Runs the judged day as the leader would.
+    fn run_icefield(&self, target: f64, calibration: &mut Calibration) -> Fleet {
+        let estimate = |day: FleetDay<'_>, calibration: Calibration| -> Vec<CpuEstimate> {
+            day.estimate(calibration.miscoverage(target)).into_iter().flatten().collect()
+        };
+        // Shares depend on a placement, so the day before ran with VPA's sizes.
+        let cores = self.day_before(0);
+        let before = Fleet::new(cores.iter().map(|day| vpa_millis(day) as u64).collect(), Packing::Spread);
+        let mut estimates = estimate(FleetDay { cores: &cores, nodes: &before.nodes }, *calibration);
+        let mut wanted: Vec<u64> = estimates.iter().map(|estimate| estimate.size.millis()).collect();
+        let mut fleet = Fleet::new(wanted.clone(), Packing::Spread);
+        for time in (0..DAY).step_by(PASS) {
+            fleet.serve(self, time);
+            let day = FleetDay { cores: &self.day_before(time + PASS), nodes: &fleet.nodes };
+            let sizes: Vec<_> = estimates.iter().map(|estimate| Some(estimate.size)).collect();
+            calibration.observe(target, day.shortfall(PASS, &sizes), PASS as f64 / DAY as f64);
+            estimates = estimate(day, *calibration);
+            for (wanted, estimate) in wanted.iter_mut().zip(&estimates) {
+                let with = |cpu| Size { cpu, memory: Bytes::new(1) };
+                *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(estimate.size), true).cpu.millis();
+            }
+            fleet.add_nodes(Packing::FirstFit.pack(&wanted, 0).len());
+            let loads: Vec<Load> = estimates.iter().map(|estimate| estimate.load).collect();
+            fleet.resize(&wanted);
+            while fleet.moves < max_daily_moves(loads.len()) && fleet.relieve(&loads) {
+                fleet.resize(&wanted);
             }
         }
-        self.totals(&fleet.nodes, overloaded, moves)
+        fleet
     }
 }
 
-/// The machines of each node, and the sizes of all machines.
-struct SizedFleet {
-    nodes: Vec<Vec<usize>>,
-    wanted: Vec<u64>,
+/// Returns VPA's recommendation, which is at least 25 millicores.
+fn vpa_millis(day: &[f32]) -> f64 {
+    (vertical_proposal(day).unwrap_or(0.0) * 1e3).max(25.0)
+}
+
+/// The nodes of one day, and its counters.
+struct Fleet {
+    nodes: Vec<LoadedNode>,
+    /// The size of each machine, in millicores.
     granted: Vec<u64>,
+    node_samples: usize,
+    overloaded: usize,
+    moves: usize,
 }
 
-impl SizedFleet {
-    fn room(&self, node: usize) -> u64 {
-        NODE.saturating_sub(self.nodes[node].iter().map(|machine| self.granted[*machine]).sum())
+impl Fleet {
+    /// Packs machines on as many nodes as the first fit needs.
+    fn new(sizes: Vec<u64>, packing: Packing) -> Self {
+        let nodes = packing.pack(&sizes, Packing::FirstFit.pack(&sizes, 0).len());
+        let nodes = nodes.into_iter().map(|machines| LoadedNode::new(Cpu::from_millis(NODE), machines)).collect();
+        Self { nodes, granted: sizes, node_samples: 0, overloaded: 0, moves: 0 }
     }
 
-    fn resize(&mut self, day: FleetDay<'_>, margin: f32) {
-        let shares = day.shares(&self.nodes);
-        let recent = day.recent();
-        for (machine, wanted) in self.wanted.iter_mut().enumerate() {
-            let with = |cpu| Size { cpu, memory: Bytes::new(1) };
-            let proposed = size::proposed_cpu(shares[machine].unwrap_or(0.0), margin, recent[machine]);
-            *wanted = size::next_size(with(Cpu::from_millis(*wanted)), with(proposed), true).cpu.millis();
-            self.granted[machine] = self.granted[machine].min(*wanted);
+    /// Adds empty nodes until there are `count`.
+    fn add_nodes(&mut self, count: usize) {
+        self.nodes.resize(self.nodes.len().max(count), LoadedNode::new(Cpu::from_millis(NODE), Vec::new()));
+    }
+
+    fn free(&self) -> Vec<u64> {
+        let reserved = |node: &LoadedNode| node.services.iter().map(|machine| self.granted[*machine]).sum();
+        self.nodes.iter().map(|node| NODE.saturating_sub(reserved(node))).collect()
+    }
+
+    /// Counts the overload in the pass that starts at the sample `time` of the judged day.
+    fn serve(&mut self, pair: &Pair, time: usize) {
+        for at in DAY + time..DAY + time + PASS {
+            let used = |node: &LoadedNode| node.services.iter().map(|machine| pair.0[*machine][at]).sum::<f32>();
+            self.overloaded += self.nodes.iter().filter(|node| (used(node) * 1e3).round() as u64 > NODE).count();
+            self.node_samples += self.nodes.len();
         }
-        self.grow();
     }
 
-    fn grow(&mut self) {
-        for (node, machines) in self.nodes.iter().enumerate() {
-            for machine in machines {
-                let room = growth_capacity(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
-                if self.wanted[*machine] - self.granted[*machine] <= room.millis() {
-                    self.granted[*machine] = self.wanted[*machine];
+    /// Gives a machine another size: on its node if it fits, and otherwise on another or a new one.
+    fn replace(&mut self, machine: usize, size: u64, packing: Packing) {
+        let Some(from) = self.nodes.iter().position(|node| node.services.contains(&machine)) else { return };
+        let free = self.free();
+        if size > free[from] + self.granted[machine] {
+            let to = packing.choose(&free, size);
+            self.add_nodes(to + 1);
+            self.nodes[from].services.retain(|other| *other != machine);
+            self.nodes[to].services.push(machine);
+            self.moves += 1;
+        }
+        self.granted[machine] = size;
+    }
+
+    /// Shrinks machines to their `wanted` sizes, and lets them grow into free capacity.
+    fn resize(&mut self, wanted: &[u64]) {
+        for (granted, wanted) in self.granted.iter_mut().zip(wanted) {
+            *granted = (*granted).min(*wanted);
+        }
+        for (free, node) in self.free().into_iter().zip(&self.nodes) {
+            let mut room = growth_capacity(Cpu::from_millis(NODE), Cpu::from_millis(free)).millis();
+            for machine in &node.services {
+                if let Some(left) = room.checked_sub(wanted[*machine] - self.granted[*machine]) {
+                    room = left;
+                    self.granted[*machine] = wanted[*machine];
                 }
             }
         }
     }
 
-    /// Generates the best move to a node with capacity. Returns false if none is worth it.
+    /// Makes the best move to a node with capacity. Returns false if none is worth it.
     fn relieve(&mut self, loads: &[Load]) -> bool {
-        let loaded = |machines: &Vec<usize>| LoadedNode::new(Cpu::from_millis(NODE), machines.clone());
-        let nodes: Vec<LoadedNode> = self.nodes.iter().map(loaded).collect();
-        let rooms: Vec<u64> = (0..nodes.len()).map(|node| self.room(node)).collect();
+        let free = self.free();
         let with_room = |from: usize, at: usize| {
-            (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
+            let size = self.granted[self.nodes[from].services[at]];
+            (0..free.len()).filter(|to| *to != from && free[*to] >= size).collect()
         };
-        let Some(best) = rebalance_moves(loads, &nodes, |_, _| Some(0), with_room).first().copied() else {
+        let Some(best) = rebalance_moves(loads, &self.nodes, |_, _| Some(0), with_room).first().copied() else {
             return false;
         };
-        let machine = self.nodes[best.from].remove(best.replica);
-        self.nodes[best.to].push(machine);
-        self.grow();
+        let machine = self.nodes[best.from].services.remove(best.replica);
+        self.nodes[best.to].services.push(machine);
+        self.moves += 1;
         true
     }
 }
 
-/// Puts each machine, the largest first, on the node that `choose` picks of the free capacity of all, or on a new one if it does not fit
-/// there.
-fn pack(sizes: &[u64], nodes: usize, choose: impl Fn(&[u64], u64) -> Option<usize>) -> Vec<Vec<usize>> {
-    let mut room = vec![NODE; nodes];
-    let mut machines = vec![Vec::new(); nodes];
-    let mut order = (0..sizes.len()).collect::<Vec<_>>();
-    order.sort_by_key(|machine| std::cmp::Reverse(sizes[*machine]));
-    for machine in order {
-        let node = choose(&room, sizes[machine]).filter(|node| room[*node] >= sizes[machine]).unwrap_or(room.len());
-        room.resize(room.len().max(node + 1), NODE);
-        machines.resize(room.len(), Vec::new());
-        room[node] = room[node].saturating_sub(sizes[machine]);
-        machines[node].push(machine);
+#[derive(Debug, Clone, Copy)]
+enum Packing {
+    FirstFit,
+    /// The emptiest node, as the schedulers of Kubernetes and Icefield choose by default.
+    Spread,
+}
+
+impl Packing {
+    /// Returns the node for a machine, given the `free` capacity of each; one past the last if it fits on none.
+    fn choose(self, free: &[u64], size: u64) -> usize {
+        let mut fitting = (0..free.len()).filter(|node| free[*node] >= size);
+        let chosen = match self {
+            Self::FirstFit => fitting.next(),
+            Self::Spread => fitting.max_by_key(|node| free[*node]),
+        };
+        chosen.unwrap_or(free.len())
     }
-    machines
-}
 
-fn first_fit(sizes: &[u64]) -> Vec<Vec<usize>> {
-    pack(sizes, 0, |room, size| room.iter().position(|room| *room >= size))
-}
-
-/// Spreads the machines evenly over as many nodes as the first fit needs.
-fn spread(sizes: &[u64]) -> Vec<Vec<usize>> {
-    pack(sizes, first_fit(sizes).len(), |room, _| (0..room.len()).max_by_key(|node| room[*node]))
+    /// Places the machines, the largest first, on at least `nodes` nodes. Returns the machines of each node.
+    fn pack(self, sizes: &[u64], nodes: usize) -> Vec<Vec<usize>> {
+        let mut free = vec![NODE; nodes];
+        let mut machines = vec![Vec::new(); nodes];
+        let mut order = Vec::from_iter(0..sizes.len());
+        order.sort_by_key(|machine| std::cmp::Reverse(sizes[*machine]));
+        for machine in order {
+            let node = self.choose(&free, sizes[machine]);
+            free.resize(free.len().max(node + 1), NODE);
+            machines.resize(free.len(), Vec::new());
+            free[node] = free[node].saturating_sub(sizes[machine]);
+            machines[node].push(machine);
+        }
+        machines
+    }
 }
 
 #[cfg(test)]
@@ -295,11 +324,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_goal_needs_both_metrics_and_overload_is_weighted_by_nodes() {
-        let totals = |nodes, overloaded_percent| Totals { nodes, overloaded_percent, moved_percent: 0.0 };
-        let run = |(nodes, overloaded)| RuleTotals::from([(OURS, totals(nodes, overloaded)), (PEER, totals(100, 1.0))]);
-        let results = PairResults::new("all", [(90, 1.0), (91, 0.0), (19, 2.0), (0, f64::NAN)].map(run).into());
-        assert_eq!((results.runs, results.goal_met, results.rules[OURS].nodes), (4, 1, 200));
-        assert!((results.rules[OURS].overloaded_percent - 0.64).abs() < 1e-9);
+    fn no_rule_foresees_a_jump_and_both_add_nodes_after_it() {
+        let pair = Pair(vec![[vec![0.1; DAY + PASS], vec![0.5; DAY - PASS]].concat(); 20]);
+        let ours = pair.run_icefield(0.001, &mut Calibration::default());
+        for fleet in [ours, pair.run_vpa(&pair.vpa_proposals(), 1.0, Packing::Spread)] {
+            assert!(fleet.overloaded >= PASS && fleet.nodes.len() >= 4, "{} {}", fleet.overloaded, fleet.nodes.len());
+        }
     }
 }

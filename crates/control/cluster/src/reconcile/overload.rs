@@ -70,11 +70,9 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
     let change = |relief: RebalanceMove| {
         let replica = replicas[relief.from][relief.replica].clone();
         let from = names[relief.from].clone();
-        let [mean, deviation] = relief.load.as_cpu();
+        let [mean, peak] = relief.load.as_cpu();
         let cpu = nodes[relief.from].cpu;
-        let reason = format!(
-            "{from} risks overload: its replicas use {mean} of {cpu} cpu, with a standard deviation of {deviation}"
-        );
+        let reason = format!("{from} risks overload: its replicas use {mean} of {cpu} cpu, and {peak} at their peak");
         // The ports are chosen when the move is checked.
         let revision = state.placed.get(&replica)?.revision;
         let to = Assignment { node: names[relief.to].clone(), revision, ports: BTreeMap::new() };

@@ -55,9 +55,9 @@ fn crowded(declared: &Spec) -> World {
     world
 }
 
-/// Tells the leader that each replica of some services steadily uses so many cores, and lets it act.
+/// Tells the leader that each replica of some services uses so many cores, and a tenth more at its peak, and lets it act.
 fn expect(world: &mut World, cores: &[(&str, f32)]) {
-    let loads = cores.iter().map(|(service, cores)| (name(service), Load::from_cpu_samples(&[*cores])));
+    let loads = cores.iter().map(|(service, cores)| (name(service), Load::new(*cores, cores / 10.0)));
     world.seen.loads.set(loads.collect(), DAY, world.time());
     world.run(8_000);
 }
@@ -134,10 +134,7 @@ fn only_replicas_with_a_chosen_cpu_leave_a_node_that_runs_short_of_it() {
     let moved: Vec<String> = world.state.placed.on_node("n2").map(|(replica, _)| replica.to_string()).collect();
     assert_eq!(moved, ["web/0"]);
     let events = format!("{:?}", world.state.events);
-    assert!(
-        events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, with a standard deviation of 265m"),
-        "{events}"
-    );
+    assert!(events.contains("n1 risks overload: its replicas use 3900m of 4 cpu, and 4165m at their peak"), "{events}");
     assert!(world.is_settled() && world.state.placed.get(&"web/0".parse().unwrap()).unwrap().ports.len() == 1);
 }
 
@@ -168,7 +165,7 @@ fn no_replica_gives_up_a_preference_to_relieve_its_node() {
 #[test]
 fn a_replica_whose_move_costs_more_leaves_only_a_node_in_more_danger() {
     let mut web = auto(service("v1", 2));
-    web.rules.move_cost = Some(1_000);
+    web.rules.move_cost = Some(100);
     let mut world = crowded(&spec(2, &[("web", web)]));
     let moved_at = |cores| {
         expect(&mut world, &[("web", cores)]);
@@ -280,7 +277,7 @@ proptest! {
         let mut world = World::settled(&spec(3, &services));
         let mut loads = BTreeMap::new();
         for (service, millis, mebibytes, pause) in wishes {
-            loads.insert(name(services[service].0), Load::from_cpu_samples(&[millis as f32 / 1e3]));
+            loads.insert(name(services[service].0), Load::new(millis as f32 / 1e3, 0.1));
             world.seen.loads.set(loads.clone(), Millis::new(1), world.time());
             want(&mut world, services[service].0, size(millis, mebibytes));
             world.run(pause);

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use icefield_api::{ResizeReason, Sizing};
-use icefield_autoscale::overload::Load;
-use icefield_autoscale::seconds;
-use icefield_autoscale::size::{self, FleetDay};
+use icefield_api::{Condition, ConditionKind, ResizeReason, Severity, Sizing};
+use icefield_autoscale::overload::{Load, LoadedNode};
+use icefield_autoscale::{Calibration, FleetDay, seconds, size};
+use icefield_cluster::observe::FindingSource;
 use icefield_cluster::state::SizeChange;
 use icefield_cluster::{Command, State, view};
 use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Frame, Subject};
 use icefield_raft::blocking;
-use icefield_spec::{Cpu, Millis, Name, ServiceName, Size, Unit};
+use icefield_spec::{Millis, Name, ServiceName, Size, Spec, Unit};
 
-use super::{Monitoring, now};
+use super::{Monitoring, now, set_findings};
 use crate::http::App;
 
 /// The maximum number of intervals of a day.
@@ -49,10 +49,18 @@ impl MeasuredUsage {
 /// The usage history of one service.
 #[derive(Debug, Default)]
 struct UsageHistory {
-    /// Per-replica CPU usage in cores for each interval of the last two days, oldest first.
-    cores: [Vec<f32>; 2],
+    /// Per-replica CPU usage in cores for each interval of the last day, oldest first.
+    cores: Vec<f32>,
     /// A replica's peak memory on each day, oldest first.
     peaks: Vec<f32>,
+}
+
+/// The feedback loop of the services that have one length of day. It starts again with each leader term.
+#[derive(Debug, Clone, Copy, Default)]
+struct Feedback {
+    calibration: Calibration,
+    /// The time of the last pass, in Unix seconds.
+    updated: Option<u32>,
 }
 
 fn day_of(unit: &Unit) -> u32 {
@@ -122,6 +130,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
 pub(super) async fn learn(app: &Arc<App>) {
     let mut last = Instant::now();
     let mut learned = Vec::new();
+    let mut feedback = BTreeMap::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
@@ -133,17 +142,17 @@ pub(super) async fn learn(app: &Arc<App>) {
         };
         if last.elapsed().as_secs() >= u64::from(delay) {
             learned = spec.services.keys().cloned().collect();
-            pass(app).await;
+            pass(app, &mut feedback).await;
             last = Instant::now();
         }
     }
 }
 
-async fn pass(app: &App) -> Option<()> {
+/// Updates all recommendations. `feedback` is keyed by the length of a day.
+async fn pass(app: &App, feedback: &mut BTreeMap<u32, Feedback>) -> Option<()> {
     let spec = app.group.state().await.spec.clone()?;
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed).max(1);
-    // Only services with the same day have the same intervals.
     let mut groups: BTreeMap<u32, Vec<(ServiceName, UsageHistory)>> = BTreeMap::new();
     let mut owed = Duration::ZERO;
     for (name, service) in &spec.services {
@@ -160,20 +169,32 @@ async fn pass(app: &App) -> Option<()> {
     }
     let state = app.group.state().await;
     let shortest = Millis::new(u64::from(*groups.keys().next().unwrap_or(&DAY)) * 1_000);
-    let judged = blocking(move || {
+    let before = app.monitoring.uses.lock().clone();
+    let mut next: BTreeMap<u32, Feedback> =
+        groups.keys().map(|day| (*day, feedback.get(day).copied().unwrap_or_default())).collect();
+    let evaluated = blocking(move || {
         let mut uses = BTreeMap::new();
         let mut loads = BTreeMap::new();
-        for (day, services) in groups {
-            let judged = evaluate(&state, (day, time), services);
-            let proven = judged.iter().filter(|(_, known)| known.has_enough_data(day));
-            loads.extend(proven.map(|(name, known)| (name.clone(), known.load)));
-            uses.extend(judged);
+        let mut conditions = Vec::new();
+        for ((day, services), feedback) in groups.into_iter().zip(next.values_mut()) {
+            let group = Group::new(&state, &spec, day, services);
+            conditions.extend(group.overload_condition());
+            for (name, usage) in group.evaluate(feedback, &before, time) {
+                if usage.has_enough_data(day) {
+                    loads.insert(name.clone(), usage.load);
+                }
+                uses.insert(name, usage);
+            }
         }
+        // They all have the same subject.
+        conditions.truncate(1);
         let changes: Vec<SizeChange> = uses.iter().filter_map(|(name, used)| change(&state, name, used)).collect();
-        (uses, loads, changes)
+        (uses, loads, changes, conditions, next)
     });
-    let (uses, loads, changes) = judged.await.ok()?;
+    let (uses, loads, changes, conditions, next) = evaluated.await.ok()?;
+    *feedback = next;
     *app.monitoring.uses.lock() = uses;
+    set_findings(app, FindingSource::Sizing, conditions).await;
     app.leader_state.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
     if !changes.is_empty() {
         app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;
@@ -181,43 +202,83 @@ async fn pass(app: &App) -> Option<()> {
     Some(())
 }
 
-/// Computes the usage of services that share the same `day` length.
-fn evaluate(
-    state: &State,
-    (day, now): (u32, u32),
-    services: Vec<(ServiceName, UsageHistory)>,
-) -> Vec<(ServiceName, MeasuredUsage)> {
-    let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
-    let mut before = Vec::new();
-    let mut last = Vec::new();
-    let mut rest = Vec::new();
-    for (at, (name, UsageHistory { cores: [earlier, later], peaks })) in services.into_iter().enumerate() {
-        state
-            .placed
-            .placement()
-            .service(name.as_str())
-            .for_each(|(_, placed)| by_node.entry(&placed.node).or_default().push(at));
-        before.push(earlier);
-        last.push(later);
-        rest.push((name, peaks));
+/// The services that have the same length of day, and so the same intervals. All vectors but `nodes` are indexed by service.
+struct Group<'a> {
+    state: &'a State,
+    spec: &'a Spec,
+    day: u32,
+    names: Vec<ServiceName>,
+    cores: Vec<Vec<f32>>,
+    memory_peaks: Vec<Vec<f32>>,
+    nodes: Vec<LoadedNode>,
+}
+
+impl<'a> Group<'a> {
+    fn new(state: &'a State, spec: &'a Spec, day: u32, services: Vec<(ServiceName, UsageHistory)>) -> Self {
+        let mut by_node: BTreeMap<&Name, Vec<usize>> = BTreeMap::new();
+        for (at, (name, _)) in services.iter().enumerate() {
+            for (_, placed) in state.placed.placement().service(name.as_str()) {
+                by_node.entry(&placed.node).or_default().push(at);
+            }
+        }
+        let loaded = |(node, services): (&Name, Vec<usize>)| {
+            Some(LoadedNode::new(state.node_size(&spec.fleet_node(node.as_str())?).cpu, services))
+        };
+        let nodes = by_node.into_iter().filter_map(loaded).collect();
+        let (names, (cores, memory_peaks)) =
+            services.into_iter().map(|(name, past)| (name, (past.cores, past.peaks))).unzip();
+        Self { state, spec, day, names, cores, memory_peaks, nodes }
     }
-    let nodes: Vec<Vec<usize>> = by_node.into_values().collect();
-    let margin = size::cpu_margin(FleetDay(&last).utilization(&nodes, &FleetDay(&before).shares(&nodes)));
-    let shares = FleetDay(&last).shares(&nodes);
-    let recent = FleetDay(&last).recent();
-    let measured = |(at, (name, peaks)): (usize, (ServiceName, Vec<f32>))| {
-        let cpu = Cpu::from_millis((size::mean(&last[at])? * 1e3).round() as u64);
-        let used = Size { cpu, memory: size::mebibytes(peaks.iter().copied().fold(0.0, f32::max)) };
-        let proposed =
-            Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
-        let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
-        let was_oom_killed = was_oom_killed(state, &name, day, now);
-        Some((
-            name,
-            MeasuredUsage { used, proposed, load: Load::from_cpu_samples(&last[at]), measured, was_oom_killed },
-        ))
-    };
-    rest.into_iter().enumerate().filter_map(measured).collect()
+
+    fn fleet_day(&self) -> FleetDay<'_> {
+        FleetDay { cores: &self.cores, nodes: &self.nodes }
+    }
+
+    /// Feeds back how well the recommendations `before` have held since the last pass, and returns new ones.
+    fn evaluate(
+        &self,
+        feedback: &mut Feedback,
+        before: &BTreeMap<ServiceName, MeasuredUsage>,
+        now: u32,
+    ) -> Vec<(ServiceName, MeasuredUsage)> {
+        let target = self.spec.policy.overload_target();
+        let intervals = self.cores.first().map_or(1, Vec::len);
+        if let Some(updated) = feedback.updated.replace(now) {
+            let days = f64::from(now.saturating_sub(updated).min(self.day)) / f64::from(self.day);
+            let size = |name| Some(before.get(name).filter(|usage| usage.has_enough_data(self.day))?.proposed.cpu);
+            let sizes: Vec<_> = self.names.iter().map(size).collect();
+            let shortfall = self.fleet_day().shortfall((days * intervals as f64).ceil() as usize, &sizes);
+            feedback.calibration.observe(target, shortfall, days);
+        }
+        let estimates = self.fleet_day().estimate(feedback.calibration.miscoverage(target));
+        let usage = |(at, name): (usize, &ServiceName)| {
+            let cpu = estimates[at]?;
+            let peaks = &self.memory_peaks[at];
+            let measured = self.cores[at].iter().filter(|cores| !cores.is_nan()).count();
+            let usage = MeasuredUsage {
+                used: Size { cpu: cpu.used, memory: size::mebibytes(peaks.iter().copied().fold(0.0, f32::max)) },
+                proposed: Size { cpu: cpu.size, memory: size::proposed_memory(peaks)? },
+                load: cpu.load,
+                measured: self.day * measured as u32 / intervals as u32,
+                was_oom_killed: was_oom_killed(self.state, name, self.day, now),
+            };
+            Some((name.clone(), usage))
+        };
+        self.names.iter().enumerate().filter_map(usage).collect()
+    }
+
+    /// Returns a condition if right-sizing is in use and misses its target: margins cannot add capacity.
+    fn overload_condition(&self) -> Option<Condition> {
+        self.names.iter().find_map(|name| self.spec.services.get(name)?.unit.auto_cpu())?;
+        let [overload, target] = [self.fleet_day().overload(), self.spec.policy.overload_target()];
+        let message = format!(
+            "with their present replicas, nodes were short of CPU for {:.2}% of the last day; max_overload is {}%",
+            overload * 100.0,
+            (target * 1e6).round() / 1e4
+        );
+        let condition = Condition::new(ConditionKind::CpuOverload, Severity::Ticket, "cluster".into(), message);
+        (overload > target).then(|| condition.hint("add a node, or raise placement(max_overload)"))
+    }
 }
 
 /// Returns the resize that a service's usage calls for. It shrinks only after nine tenths of a day were measured.
@@ -245,7 +306,7 @@ impl UsageHistory {
     /// Divides measurements into intervals. Times without a healthy replica say nothing about the CPU that one needs.
     fn of(coarse: &Points, fine: &Points, day: u32, (now, step): (u32, u32)) -> Self {
         let intervals = (day / step).clamp(1, INTERVALS);
-        let mut sums = vec![(0.0, 0.0); 2 * intervals as usize];
+        let mut sums = vec![(0.0, 0.0); intervals as usize];
         let mut peaks = vec![f32::NAN; MEMORY_DAYS as usize];
         for (points, end) in [(coarse, fine.times.first().map_or(now, |(time, _)| *time)), (fine, now)] {
             let [cpu, healthy, memory] = ["cpu", "healthy", "memory_max"].map(|column| points.columns.get(column));
@@ -266,10 +327,8 @@ impl UsageHistory {
                 }
             }
         }
-        let mut earlier: Vec<f32> = sums.into_iter().rev().map(|(sum, count)| sum / count).collect();
-        let later = earlier.split_off(intervals as usize);
         peaks.reverse();
-        Self { cores: [earlier, later], peaks }
+        Self { cores: sums.into_iter().rev().map(|(sum, count)| sum / count).collect(), peaks }
     }
 }
 
@@ -290,9 +349,6 @@ mod tests {
             row(2_000, 10, [1e6; 3]),
         ];
         let past = UsageHistory::of(&row(940, 20, [1.0, 1.0, 9.0]), &Points::union(&fine), 30, (1_000, 10));
-        assert_eq!(
-            format!("{:?} {:?}", past.cores, &past.peaks[4..]),
-            "[[1.0, 1.0, NaN], [2.0, NaN, 3.0]] [NaN, 9.0, 7.0]"
-        );
+        assert_eq!(format!("{:?} {:?}", past.cores, &past.peaks[4..]), "[2.0, NaN, 3.0] [NaN, 9.0, 7.0]");
     }
 }

@@ -52,6 +52,8 @@ pub enum ConditionKind {
     NodeUnreachable,
     /// A machine's disk is nearly full.
     DiskPressure,
+    /// Nodes run short of CPU more often than `placement(max_overload)` allows.
+    CpuOverload,
     /// A node's clock differs from the leader's, in time or in rate.
     ClockSkew,
     /// A gateway has no usable certificate.

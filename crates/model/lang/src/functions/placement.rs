@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_spec::{Amount, Balance, Policy, RebalanceRule, RiskPolicy, SoftReserve, SolverChoice};
+use icefield_spec::{Amount, Balance, Percent, Policy, RebalanceRule, RiskPolicy, SoftReserve, SolverChoice};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -56,6 +56,12 @@ pub(crate) static PLACEMENT: Function = Function {
                 "None",
                 "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" to run all solvers in parallel.",
             ),
+            optional(
+                "max_overload",
+                "0.5",
+                "None",
+                "The percentage of the time for which cpu = auto() may leave nodes short of CPU; defaults to 0.1. More saves nodes.",
+            ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",
     },
@@ -68,6 +74,7 @@ pub(crate) static PLACEMENT: Function = Function {
             risks: call
                 .field("risks", |arg| arg.choice(&[("report", RiskPolicy::Report), ("avoid", RiskPolicy::Avoid)])),
             rebalance: rebalance(call),
+            max_overload: call.field("max_overload", percent),
         };
         call.session.declarations.borrow_mut().set_policy(call, policy);
         Outcome::Nothing
@@ -110,6 +117,11 @@ pub(crate) static BALANCE: Function = Function {
         )
     },
 };
+
+fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {
+    let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a percentage such as 0.1", None) };
+    Percent::try_from(number).map_or_else(|error| arg.reject(error.to_string(), None), Some)
+}
 
 fn weight(arg: &Arg<'_, '_>) -> Option<u32> {
     arg.integer(0, i64::from(Policy::MAX_WEIGHT))

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Millis};
+use crate::{Amount, Millis, Percent};
 
 /// The settings that apply to the placement of all services.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +24,9 @@ pub struct Policy {
     /// Automatic rebalancing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceRule>,
+    /// The percentage of the time for which right-sizing may leave nodes short of CPU; by default 0.1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_overload: Option<Percent>,
 }
 
 /// Settings for running `icefield cluster rebalance` automatically.
@@ -101,4 +104,9 @@ pub struct SoftReserve {
 impl Policy {
     /// The highest weight.
     pub const MAX_WEIGHT: u32 = 10_000;
+
+    /// Returns [`Self::max_overload`] as a fraction.
+    pub fn overload_target(&self) -> f64 {
+        self.max_overload.map_or(0.001, Percent::fraction)
+    }
 }

@@ -16,6 +16,8 @@ pub enum FindingSource {
     Acme,
     /// The handshakes with nodes.
     Network,
+    /// Right-sizing.
+    Sizing,
 }
 
 impl Observations {
