@@ -54,7 +54,13 @@ pub(crate) async fn explain(
         let decided = pod.reason.clone().unwrap_or_else(|| "scheduled by kube-scheduler".into());
         ExplainedReplica { decided: Some(icefield::paint::one_line(decided)), lost: false, explanation }
     });
-    let answer = ServiceExplanation { schema: 1, service: service.clone(), replicas: replicas.collect(), stale: None };
+    let answer = ServiceExplanation {
+        schema: 1,
+        service: service.clone(),
+        replicas: replicas.collect(),
+        scaling: None,
+        stale: None,
+    };
     if json {
         output::json(&answer)
     } else {

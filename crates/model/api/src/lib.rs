@@ -100,7 +100,8 @@ pub use protocol::stale::Stale;
 pub use protocol::state_version::StateVersion;
 pub use protocol::trace_parent::{InvalidTraceParent, TraceParent};
 pub use scheduling::autoscaling::{
-    ExpectedLoad, Forecast, ForecastStatus, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingBlocker, ScalingRule,
+    ExpectedLoad, Forecast, ForecastStatus, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingBlocker, ScalingPolicy,
+    ScalingRule,
 };
 pub use scheduling::explain::{ExplainedReplica, ServiceExplanation};
 pub use scheduling::rebalance::{

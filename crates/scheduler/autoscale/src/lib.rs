@@ -7,14 +7,14 @@
 //!  Reading ──Meter──▶ need ──Scaler──▶ number of replicas
 //!                      │        ▲
 //!                      ▼        │
-//!                    Trace ──▶ LearnedPolicy: the rule that did best in a `replay`, and the `Profile` of a day
+//!                    Trace ──▶ LearnedPolicy: the rule that did best in a `replay`, the `Profile` of a day, and a `HeadroomPolicy`
 //! ```
 //!
 //! All load is counted as *need*: the number of replicas with which each would be exactly at its target. So the rules know nothing of
 //! CPUs or requests.
 //!
-//! No learned policy can override the guardrails of [`Scaler`]: the min and max bounds, the scale-up rate limit, and that forecasts only
-//! ever add replicas.
+//! No learned policy can override the guardrails of [`Scaler`]: the min and max bounds, the scale-up rate limit, and that forecasts and
+//! headroom only ever add replicas.
 //!
 //! # Terminology
 //!
@@ -27,6 +27,7 @@
 mod calibration;
 mod fleet_day;
 mod forecast_accuracy;
+mod headroom;
 mod learned_policy;
 mod meter;
 pub mod overload;
@@ -41,6 +42,7 @@ mod vertical;
 pub use calibration::Calibration;
 pub use fleet_day::{CpuEstimate, FleetDay};
 pub use forecast_accuracy::ForecastAccuracy;
+pub use headroom::HeadroomPolicy;
 pub use learned_policy::LearnedPolicy;
 pub use meter::{Meter, Need, Reading, Signal};
 pub use profile::Profile;

@@ -8,6 +8,9 @@ use icefield_spec::Autoscale;
 use crate::vertical::DecayingHistogram;
 use crate::{LearnedPolicy, Observation, Profile, Scaler, Trace, seconds};
 
+/// The price of a missed SLO: dropping the whole error budget costs as much as leaving this fraction of the demand in unused capacity.
+const BUDGET_PRICE: f64 = 0.1;
+
 /// A trace and the service settings to replay scaling rules against.
 #[derive(Debug, Clone, Copy)]
 pub struct Replayer<'a> {
@@ -19,6 +22,8 @@ pub struct Replayer<'a> {
     pub start: u32,
     /// The replica count for [`ScalingRule::Fixed`].
     pub fixed: u32,
+    /// The error budget: the fraction of the demand that may be dropped, above 0.
+    pub budget: f64,
 }
 
 impl Replayer<'_> {
@@ -32,17 +37,17 @@ impl Replayer<'_> {
         let mut is_due = |now: u32, pause: u32| (now >= due).then(|| due = now.saturating_add(pause)).is_some();
         let past = |now: u32| self.trace.between(now.saturating_sub(LearnedPolicy::DAYS * day), now);
         match rule {
-            ScalingRule::Fixed => self.simulate(rule, self.fixed.into(), |_, capacity| capacity),
+            ScalingRule::Fixed => self.simulate(rule, self.fixed.into(), |_, capacity, _| capacity),
             ScalingRule::Hpa => self.with_policy(&policy),
-            ScalingRule::Icefield => self.simulate(rule, self.first(), |seen, _| {
+            ScalingRule::Icefield => self.simulate(rule, self.first(), |seen, _, _| {
                 if is_due(seen.now, LearnedPolicy::lifetime(auto)) {
-                    policy = LearnedPolicy::learn(&past(seen.now), auto, self.start);
+                    policy = LearnedPolicy::learn(&past(seen.now), auto, self.start, self.budget);
                 }
                 scaler.decide(auto, &policy, seen).0.into()
             }),
             ScalingRule::Predictive => {
                 let mut profile = None;
-                self.simulate(rule, self.first(), |seen, _| {
+                self.simulate(rule, self.first(), |seen, _, _| {
                     if is_due(seen.now, day / 4) {
                         profile = Profile::fit(&past(seen.now), auto);
                     }
@@ -58,7 +63,7 @@ impl Replayer<'_> {
             }
             ScalingRule::Vpa => {
                 let mut used = DecayingHistogram::new();
-                self.simulate(rule, self.fixed.into(), |seen, capacity| {
+                self.simulate(rule, self.fixed.into(), |seen, capacity, _| {
                     let days = f64::from(seen.now - self.trace.start) / f64::from(day);
                     seen.need.into_iter().for_each(|need| used.add(self.busy(need), days));
                     let proposal =
@@ -71,9 +76,25 @@ impl Replayer<'_> {
     }
 
     /// Returns the outcome of a scaler with a fixed policy.
-    pub(crate) fn with_policy(&self, policy: &LearnedPolicy) -> RuleOutcome {
+    pub fn with_policy(&self, policy: &LearnedPolicy) -> RuleOutcome {
         let mut scaler = Scaler::default();
-        self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, policy, seen).0.into())
+        self.simulate(ScalingRule::Hpa, self.first(), |seen, _, _| scaler.decide(self.auto, policy, seen).0.into())
+    }
+
+    /// Returns the cost of a fixed policy, in steps of one unused replica. Dropped demand counts at the price of the error budget.
+    pub fn cost(&self, policy: &LearnedPolicy) -> f64 {
+        let mut scaler = Scaler::default();
+        let mut total = 0.0;
+        self.episode(|seen, cost| {
+            total += cost;
+            scaler.decide(self.auto, policy, seen).0
+        });
+        total
+    }
+
+    /// Replays the trace. `decide` gets each step with its cost, and returns the next replica count.
+    pub(crate) fn episode(&self, mut decide: impl FnMut(Observation, f64) -> u32) {
+        self.simulate(ScalingRule::Icefield, self.first(), |seen, _, cost| decide(seen, cost).into());
     }
 
     fn first(&self) -> f64 {
@@ -85,13 +106,13 @@ impl Replayer<'_> {
         f64::from(need) * f64::from(self.auto.target.cpu.unwrap_or(Autoscale::CPU))
     }
 
-    /// Simulates the trace, calling `decide` for the new capacity after each step. Added capacity is billed immediately, but serves only
-    /// after the startup time.
+    /// Simulates the trace, calling `decide` with the capacity and the cost of each step for the next capacity. Added capacity is billed
+    /// immediately, but serves only after the startup time.
     fn simulate(
         &self,
         rule: ScalingRule,
         mut capacity: f64,
-        mut decide: impl FnMut(Observation, f64) -> f64,
+        mut decide: impl FnMut(Observation, f64, f64) -> f64,
     ) -> RuleOutcome {
         let step = self.trace.step;
         let delay = self.start.div_ceil(self.trace.step) as usize;
@@ -110,17 +131,21 @@ impl Replayer<'_> {
             while lows.front().is_some_and(|(since, _)| at - since > delay) {
                 lows.pop_front();
             }
+            let mut cost = 0.0;
             if let Some(busy) = need.map(|need| self.busy(need)) {
                 let ready = lows.front().map_or(capacity, |(_, low)| *low);
                 steps += 1.0;
                 paid += capacity;
                 demand += busy;
-                lost += (busy - ready).max(0.0);
+                let dropped = (busy - ready).max(0.0);
+                lost += dropped;
+                cost = capacity - (busy - dropped) + dropped * BUDGET_PRICE / self.budget;
             }
             let now = self.trace.time(at + 1);
             let next = decide(
                 Observation { now, step, replicas: capacity as u32, unhealthy: 0, need, may_shrink: true },
                 capacity,
+                cost,
             );
             changes += u32::from((next - capacity).abs() > f64::EPSILON);
             capacity = next;
@@ -157,7 +182,7 @@ mod tests {
         let trace = Trace { start: 7_000, step: 1, needs: needs.collect() };
         let auto =
             Autoscale { scale_down_delay: Millis::new(5_000), day: Millis::new(120_000), ..Autoscale::new(1, 40) };
-        ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start: 5, fixed }.run(rule))
+        ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start: 5, fixed, budget: 0.001 }.run(rule))
     }
 
     #[test]

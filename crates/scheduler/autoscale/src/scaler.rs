@@ -8,10 +8,11 @@ use std::collections::VecDeque;
 use icefield_api::ForecastStatus;
 use icefield_spec::Autoscale;
 
+use crate::headroom::HeadroomAgent;
 use crate::{ForecastAccuracy, LearnedPolicy};
 
 /// The relative deviation from the target that triggers no scaling.
-const TOLERANCE: f32 = 0.1;
+pub(crate) const TOLERANCE: f32 = 0.1;
 /// The number of consecutive steps that may lack metrics before the scale-down delay restarts.
 const MAX_MISSED_STEPS: u32 = 2;
 
@@ -41,6 +42,8 @@ pub enum Cause {
     Trend,
     /// The daily profile.
     Forecast,
+    /// The learned headroom.
+    Headroom,
 }
 
 /// The horizontal autoscaler of one service.
@@ -54,6 +57,7 @@ pub struct Scaler {
     recent: [Option<f32>; 2],
     /// The track record of its forecasts.
     pub accuracy: ForecastAccuracy,
+    headroom: HeadroomAgent,
 }
 
 impl Scaler {
@@ -68,8 +72,25 @@ impl Scaler {
         }
     }
 
+    /// Returns the spare replicas that the learned policy asks for now, in percent of the need.
+    pub const fn headroom_percent(&self) -> u32 {
+        self.headroom.percent()
+    }
+
     /// Returns the number of replicas after a step, which is within the bounds of `auto`.
     pub fn decide(&mut self, auto: &Autoscale, policy: &LearnedPolicy, seen: Observation) -> (u32, Cause) {
+        let percent = self.headroom.step(policy.headroom.as_ref(), seen);
+        self.decide_with_headroom(auto, policy, seen, percent)
+    }
+
+    /// Decides like [`Self::decide`], with spare replicas of `percent` of the need.
+    pub(crate) fn decide_with_headroom(
+        &mut self,
+        auto: &Autoscale,
+        policy: &LearnedPolicy,
+        seen: Observation,
+        percent: u32,
+    ) -> (u32, Cause) {
         let Observation { now, step, replicas, .. } = seen;
         let Some(need) = seen.need.filter(|need| *need >= 0.0).map(|need| need.min(1e9)) else {
             self.recent = [None; 2];
@@ -87,15 +108,17 @@ impl Scaler {
         let kept = if seen.may_shrink { measured.saturating_add(seen.unhealthy).min(replicas) } else { replicas };
         let expected = self.forecast(auto, policy, seen, need);
         let rising = self.trend(policy, step, need);
-        let (wanted, cause) = [(rising, Cause::Trend), (expected, Cause::Forecast), (measured, Cause::Load)]
-            .into_iter()
-            .max_by_key(|(wanted, _)| *wanted)
-            .unwrap_or((measured, Cause::Load));
+        let padded = if percent > 0 { (need * (100 + percent) as f32 / 100.0).ceil() as u32 } else { 0 };
+        let (wanted, cause) =
+            [(padded, Cause::Headroom), (rising, Cause::Trend), (expected, Cause::Forecast), (measured, Cause::Load)]
+                .into_iter()
+                .max_by_key(|(wanted, _)| *wanted)
+                .unwrap_or((measured, Cause::Load));
         let grown = auto.clamp(wanted.min(replicas.saturating_mul(2).max(replicas.saturating_add(4))));
         // The trend is exempt from the scale-down delay: it predicts nothing beyond the next startup.
         let held = self.stabilize(
             now,
-            measured.max(expected).max(kept).min(grown.max(replicas)),
+            measured.max(expected).max(padded).max(kept).min(grown.max(replicas)),
             policy.scale_down_delay(auto),
         );
         if grown > replicas { (grown, cause) } else { (auto.clamp(held.max(wanted).min(replicas)), Cause::Load) }
@@ -181,7 +204,7 @@ mod tests {
 
     fn learned(start: u32) -> LearnedPolicy {
         let profile = Profile::fit(&Trace { start: 0, step: 1, needs: (0..120).map(rush).collect() }, &auto());
-        LearnedPolicy { start, follows_trend: false, profile }
+        LearnedPolicy { start, profile, ..LearnedPolicy::default() }
     }
 
     #[test]

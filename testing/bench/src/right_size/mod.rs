@@ -102,7 +102,7 @@ fn speed() -> Result<(f64, f64), Failure> {
     let need = |time: u32| 15.0 + 10.0 * (f64::from(time) / 86_400.0 * std::f64::consts::TAU).sin() as f32;
     let week = Trace { start: 0, step: 10, needs: (0..7 * 8_640).map(|at| need(at * 10)).collect() };
     let began = Instant::now();
-    let lessons = LearnedPolicy::learn(&week, &auto, 120);
+    let lessons = LearnedPolicy::learn(&week, &auto, 120, service.error_budget());
     let learn_ms = began.elapsed().as_secs_f64() * 1e3;
     lessons.profile.as_ref().ok_or("no profile was found")?;
     let mut services = vec![(Meter::default(), Scaler::default(), lessons, 2); 10_000];

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use icefield_api::ScalingRule;
-use icefield_autoscale::{Replayer, Trace};
+use icefield_autoscale::{LearnedPolicy, Replayer, Trace, seconds};
 use icefield_spec::Autoscale;
 use serde::Serialize;
 
@@ -15,6 +15,8 @@ use crate::Failure;
 const STEP: (u32, u16) = (15, 20);
 /// The need at the peak of each trace.
 const PEAK: f32 = 40.0;
+/// The error budget of a service without an SLO.
+const BUDGET: f64 = 0.001;
 
 /// The results for one time of start, and one guess of the load between two values.
 #[derive(Debug, Serialize)]
@@ -29,6 +31,39 @@ pub(super) struct TraceResults {
     /// The traces on which Icefield loses more than HPA.
     worse: Vec<String>,
     met: bool,
+    headroom: HeadroomResults,
+}
+
+/// The record of the reinforcement-learning policy. It is relearned every three hours, and judged on the three hours after that.
+#[derive(Debug, Default, Serialize)]
+struct HeadroomResults {
+    periods: u32,
+    /// The periods in which it was used, and those of them in which it cost less than the same rule without it.
+    used: u32,
+    won: u32,
+    /// The cost of all periods as they ran, and without it, in steps of one unused replica.
+    cost: f64,
+    cost_without: f64,
+}
+
+impl HeadroomResults {
+    fn add(&mut self, replayer: Replayer<'_>) {
+        let Replayer { trace, auto, start, budget, .. } = replayer;
+        let day = seconds(auto.day);
+        let lifetime = LearnedPolicy::lifetime(auto);
+        for now in (day..trace.end()).step_by(lifetime as usize) {
+            let past = trace.between(now.saturating_sub(LearnedPolicy::DAYS * day), now);
+            let policy = LearnedPolicy::learn(&past, auto, start, budget);
+            let later = Replayer { trace: &trace.between(now, now + lifetime), ..replayer };
+            let cost = later.cost(&policy);
+            self.periods += 1;
+            self.used += u32::from(policy.headroom.is_some());
+            let cost_without = later.cost(&LearnedPolicy { headroom: None, ..policy });
+            self.won += u32::from(cost < cost_without);
+            self.cost += cost;
+            self.cost_without += cost_without;
+        }
+    }
 }
 
 pub(super) fn measure(directory: &Path) -> Result<Vec<TraceResults>, Failure> {
@@ -54,12 +89,14 @@ fn compare(traces: &BTreeMap<String, Vec<f32>>, between: &'static str, start: u3
     let mut sums = [[0.0; 2]; ScalingRule::ALL.len()];
     let mut lost = BTreeMap::new();
     let mut worse = Vec::new();
+    let mut headroom = HeadroomResults::default();
     for (name, values) in traces {
         let slope = |pair: &[f32]| if between == "held" { 0.0 } else { (pair[1] - pair[0]) / f32::from(STEP.1) };
         let needs = values.windows(2).flat_map(|pair| (0..STEP.1).map(move |at| pair[0] + slope(pair) * f32::from(at)));
         let trace = Trace { start: 0, step: STEP.0, needs: needs.collect() };
-        let outcomes =
-            ScalingRule::ALL.map(|rule| Replayer { trace: &trace, auto: &auto, start, fixed: PEAK as u32 }.run(rule));
+        let replayer = Replayer { trace: &trace, auto: &auto, start, fixed: PEAK as u32, budget: BUDGET };
+        let outcomes = ScalingRule::ALL.map(|rule| replayer.run(rule));
+        headroom.add(replayer);
         for ([unused, paid], outcome) in sums.iter_mut().zip(&outcomes) {
             let capacity = outcome.replicas * trace.needs.len() as f64;
             *unused += outcome.unused * capacity;
@@ -81,5 +118,6 @@ fn compare(traces: &BTreeMap<String, Vec<f32>>, between: &'static str, start: u3
         unused: ScalingRule::ALL.iter().zip(unused).map(|(rule, share)| (rule.name(), percent(share))).collect(),
         lost,
         worse,
+        headroom,
     }
 }

@@ -10,17 +10,12 @@ const CHART_HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
 pub(crate) fn forecast(forecast: &Forecast) -> String {
-    let Forecast { service, autoscale, replicas, scale_down_delay, start, judged, too_high, .. } = forecast;
+    let Forecast { service, autoscale, replicas, policy, start, judged, too_high, .. } = forecast;
     let [min, max] = autoscale.bounds();
     let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
     text.extend(forecast.blocker.map(|blocker| format!("{} {blocker}\n", style("!").yellow())));
-    let rule = if forecast.follows_trend {
-        "trend-following: adds replicas while the load rises, and keeps"
-    } else {
-        "reactive: keeps"
-    };
     let forecasts = match forecast.forecasts {
         ForecastStatus::Used => format!("scale up early, for a startup time of {start}"),
         ForecastStatus::Off => "disabled by learn = False".into(),
@@ -29,10 +24,7 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
         ForecastStatus::Inaccurate => "suspended until they are accurate again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
-    text += &format!(
-        "\n{}\nrule       {rule} them for {scale_down_delay}\nforecasts  {forecasts}{errors}\n",
-        chart(forecast)
-    );
+    text += &format!("\n{}\npolicy     {policy}\nforecasts  {forecasts}{errors}\n", chart(forecast));
     for (at, (when, replicas)) in forecast.changes.iter().enumerate() {
         let title = if at == 0 { "next" } else { "" };
         text += &format!("{title:<10} {}  {}\n", time(*when, "%H:%M:%S"), count((*replicas).into(), "replica"));

@@ -15,7 +15,7 @@ pub fn explanation(response: &ServiceExplanation, option: &str) -> String {
     if replicas.is_empty() {
         return format!("{} has no replica\n", response.service);
     }
-    let mut blocks = Vec::new();
+    let mut blocks = Vec::from_iter(response.scaling.map(|policy| format!("Autoscaling policy: {policy}\n")));
     let placed: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_some()).collect();
     if placed.len() > MAX_DETAILED {
         blocks.push(overview(&placed));
@@ -219,8 +219,10 @@ mod tests {
     }
 
     fn shown(replicas: Vec<ExplainedReplica>) -> String {
-        let text =
-            explanation(&ServiceExplanation { schema: 1, service: "web".parse().unwrap(), stale: None, replicas }, "");
+        let text = explanation(
+            &ServiceExplanation { schema: 1, service: "web".parse().unwrap(), scaling: None, stale: None, replicas },
+            "",
+        );
         console::strip_ansi_codes(&text).into_owned()
     }
 

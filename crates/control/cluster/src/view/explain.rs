@@ -18,7 +18,7 @@ pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanatio
         ExplainedReplica { decided, lost: node.is_some_and(|record| record.lost), explanation }
     };
     let replicas = engine(state, UnjoinedNodes::Absent).explain_service(service).into_iter().map(replica).collect();
-    Some(ServiceExplanation { schema: SCHEMA, service: service.clone(), replicas, stale: None })
+    Some(ServiceExplanation { schema: SCHEMA, service: service.clone(), replicas, scaling: None, stale: None })
 }
 
 /// Replaces the scheduler's advice to give up a replica's data, if there is a better way. It knows of neither moves nor backups.

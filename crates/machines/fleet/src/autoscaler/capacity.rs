@@ -85,7 +85,7 @@ pub(super) fn any_is_empty(nodes: &[&NodeStatus], status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::SCHEMA;
+    use icefield_api::{SCHEMA, ScalingPolicy};
     use icefield_spec::{Autoscale, Bytes, Cpu, Machine, Pool, Run, Service, Unit};
 
     use super::*;
@@ -117,8 +117,7 @@ mod tests {
             proposed: None,
             need: Some(3.2),
             blocker: None,
-            scale_down_delay: Autoscale::SCALE_DOWN_DELAY,
-            follows_trend: false,
+            policy: ScalingPolicy::default(),
             start: Millis::new(10_000),
             forecasts: ForecastStatus::Used,
             judged: 0,

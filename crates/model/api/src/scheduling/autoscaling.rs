@@ -27,6 +27,11 @@ pub enum ScaleReason {
         /// The lead time until a new replica takes load.
         lead: Millis,
     },
+    /// The learned policy keeps spare replicas.
+    Headroom {
+        /// The spare replicas, in percent of those that the load needs.
+        percent: u32,
+    },
     /// Replicas that were added fit on no node, or exceed a quota.
     NoCapacity,
     /// The service has had no requests, and scales to zero.
@@ -44,6 +49,7 @@ impl fmt::Display for ScaleReason {
             Self::Load { signal, percent } => write!(f, "the load is at {percent}% of the target for {signal}"),
             Self::Rising { lead } => write!(f, "the load is rising, and will need the extra replicas within {lead}"),
             Self::Expected { lead } => write!(f, "the load is forecast to need the extra replicas within {lead}"),
+            Self::Headroom { percent } => write!(f, "the learned policy keeps {percent}% headroom for this load"),
             Self::NoCapacity => f.write_str("not enough node capacity or quota for more"),
             Self::Idle { idle } => write!(f, "idle for {idle}"),
             Self::Demand => f.write_str("woken on demand"),
@@ -118,6 +124,29 @@ pub enum ForecastStatus {
     Inaccurate,
 }
 
+/// The policy that sets a service's replica count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ScalingPolicy {
+    /// True if it adds replicas while the load rises. Otherwise it is reactive.
+    pub follows_trend: bool,
+    /// The time for which it keeps surplus replicas before scaling down.
+    pub scale_down_delay: Millis,
+    /// The spare replicas that reinforcement learning chooses now, in percent of the need. Absent unless that has won on the service's
+    /// history.
+    pub headroom_percent: Option<u32>,
+}
+
+impl fmt::Display for ScalingPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rule = if self.follows_trend { "trend-following" } else { "reactive" };
+        write!(f, "{rule}, scales down after {}", self.scale_down_delay)?;
+        match self.headroom_percent {
+            Some(percent) => write!(f, "; reinforcement learning adds headroom, now {percent}%"),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The past and forecast load of a service, and the autoscaler's reaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Forecast {
@@ -135,10 +164,8 @@ pub struct Forecast {
     pub need: Option<f32>,
     /// The reason why the replica count does not match the load.
     pub blocker: Option<ScalingBlocker>,
-    /// The time the autoscaler keeps surplus replicas before scaling down.
-    pub scale_down_delay: Millis,
-    /// True if its rule adds replicas while the load rises.
-    pub follows_trend: bool,
+    /// The policy that acts.
+    pub policy: ScalingPolicy,
     /// The 99th percentile of its replicas' startup time.
     pub start: Millis,
     /// The usage of its forecasts.

@@ -3,7 +3,7 @@ use icefield_spec::ServiceName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Stale;
+use crate::{ScalingPolicy, Stale};
 
 /// The placement explanation for each replica of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -14,6 +14,9 @@ pub struct ServiceExplanation {
     pub service: ServiceName,
     /// The placement explanation for each replica, by index.
     pub replicas: Vec<ExplainedReplica>,
+    /// The autoscaling policy that sets the replica count. Absent for a fixed count, and in a follower's response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<ScalingPolicy>,
     /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,

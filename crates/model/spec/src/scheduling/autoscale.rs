@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Millis, Name, Service, ServiceName, Spec};
+use crate::{Millis, Name, Objective, Service, ServiceName, Spec};
 
 /// The horizontal autoscaling settings of a service.
 ///
@@ -105,6 +105,11 @@ impl Service {
     /// Returns the highest replica count that the service can reach without a spec change.
     pub fn max_replicas(&self) -> u32 {
         self.autoscale.as_ref().map_or(self.replicas, |auto| auto.max.max(self.replicas))
+    }
+
+    /// Returns the fraction of its demand that the service may drop: the error budget of its strictest SLO, or else 0.001.
+    pub fn error_budget(&self) -> f64 {
+        self.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(0.001)
     }
 
     /// True if the autoscaler has moved the replica count away from the declared one.

@@ -31,7 +31,8 @@ pub(crate) async fn explain(
     let service = readable(&read.state, &service, &sender)?;
     let absent = ApiError::not_found(format!("service {service} not found"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
-    Ok(read.respond(ServiceExplanation { stale: read.stale, ..explanation }))
+    let scaling = app.monitoring.scaling_policy(&read.state, &service);
+    Ok(read.respond(ServiceExplanation { scaling, stale: read.stale, ..explanation }))
 }
 
 #[derive(Debug, Deserialize)]

@@ -1,6 +1,6 @@
 //! The leader's autoscaling state for one service with `auto()`.
 
-use icefield_api::{ReplicaState, RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
+use icefield_api::{ReplicaState, RolloutState, ScaleReason, ScalingBlocker, ScalingPolicy, ServiceStatus};
 use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
@@ -40,34 +40,21 @@ pub(crate) struct Autoscaler {
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (
-            meter,
-            scaler,
-            lessons,
-            learned,
-            need,
-            proposed,
-            blocker,
-            reported,
-            last_recommendation,
-            unplaced,
-            replica_cap,
-        ) = Default::default();
         Self {
             auto: auto.clone(),
             cpu: service.unit.cpu,
-            meter,
+            meter: Meter::default(),
             warm_up: WarmUp::default(),
-            scaler,
-            lessons,
-            learned,
-            need,
-            proposed,
-            blocker,
-            reported,
-            last_recommendation,
-            unplaced,
-            replica_cap,
+            scaler: Scaler::default(),
+            lessons: LearnedPolicy::default(),
+            learned: None,
+            need: None,
+            proposed: None,
+            blocker: None,
+            reported: (None, None),
+            last_recommendation: None,
+            unplaced: 0,
+            replica_cap: None,
         }
     }
 
@@ -78,6 +65,15 @@ impl Autoscaler {
 
     pub(super) fn is_due(&self, now: u32) -> bool {
         self.learned.is_none_or(|learned| learned.abs_diff(now) >= LearnedPolicy::lifetime(&self.auto))
+    }
+
+    /// Describes the policy that acts.
+    pub(super) fn policy(&self) -> ScalingPolicy {
+        ScalingPolicy {
+            follows_trend: self.lessons.follows_trend,
+            scale_down_delay: Millis::new(u64::from(self.lessons.scale_down_delay(&self.auto)) * 1_000),
+            headroom_percent: self.lessons.headroom.as_ref().map(|_| self.scaler.headroom_percent()),
+        }
     }
 
     pub(super) fn set_policy(&mut self, lessons: LearnedPolicy, now: u32) {
@@ -159,6 +155,7 @@ impl Autoscaler {
         match cause {
             Cause::Forecast => ScaleReason::Expected { lead },
             Cause::Trend => ScaleReason::Rising { lead },
+            Cause::Headroom => ScaleReason::Headroom { percent: self.scaler.headroom_percent() },
             Cause::Load => {
                 let percent = (100.0 * need.replicas / replicas.max(1) as f32).round() as u32;
                 ScaleReason::Load { signal: need.signal.name(&self.auto.target), percent }

@@ -116,7 +116,7 @@ async fn train_service(app: &App, name: ServiceName) -> Option<()> {
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let learned = app.monitoring.history.with(move |history| {
         let past = LoadHistory::read(history, (&name, &service, &auto), LearnedPolicy::DAYS, (time, step))?;
-        Ok((LearnedPolicy::learn(&past.needs, &auto, past.start), name, service))
+        Ok((LearnedPolicy::learn(&past.needs, &auto, past.start, service.error_budget()), name, service))
     });
     let (lessons, name, service) = learned.await?;
     app.monitoring

@@ -2,21 +2,20 @@
 
 use std::sync::atomic::Ordering;
 
-use icefield_api::{ErrorCode, ExpectedLoad, Forecast, PastLoad, Replay, SCHEMA, ScalingRule};
+use icefield_api::{ErrorCode, ExpectedLoad, Forecast, PastLoad, Replay, SCHEMA, ScalingPolicy, ScalingRule};
 use icefield_autoscale::{Observation, Profile, Replayer, Trace, propose, seconds};
-use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestamp};
+use icefield_cluster::State;
+use icefield_spec::{Autoscale, Millis, Service, ServiceName, Timestamp};
 
 use super::Autoscaler;
 use super::load::LoadHistory;
 use crate::http::{ApiError, App};
-use crate::monitoring::now;
+use crate::monitoring::{Monitoring, now};
 
 /// The number of forecast buckets per day.
 const BUCKETS_PER_DAY: u32 = 36;
 /// The maximum number of changes in a forecast.
 const MAX_CHANGES: usize = 12;
-/// The fraction of the demand that a service without an SLO may lose.
-const DEFAULT_ERROR_BUDGET: f64 = 0.001;
 
 fn timestamp(time: u32) -> Timestamp {
     Timestamp::from_millis(u64::from(time) * 1_000)
@@ -24,6 +23,15 @@ fn timestamp(time: u32) -> Timestamp {
 
 fn millis(seconds: u32) -> Millis {
     Millis::new(u64::from(seconds) * 1_000)
+}
+
+impl Monitoring {
+    /// Returns the policy that sets a service's replica count; `None` if it is fixed or pinned, or this server is not the leader.
+    pub(crate) fn scaling_policy(&self, state: &State, service: &ServiceName) -> Option<ScalingPolicy> {
+        let autoscalers = self.autoscalers.lock();
+        let autoscaler = autoscalers.get(service)?;
+        (!autoscaler.auto.recommend && state.scales.get(service).is_none()).then(|| autoscaler.policy())
+    }
 }
 
 /// Returns the forecast for a service.
@@ -73,8 +81,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             proposed: autoscaler.proposed,
             need: autoscaler.need,
             blocker: autoscaler.blocker.map(|(blocker, _)| blocker),
-            scale_down_delay: millis(lessons.scale_down_delay(auto)),
-            follows_trend: lessons.follows_trend,
+            policy: autoscaler.policy(),
             start: millis(lessons.start),
             forecasts: autoscaler.scaler.forecasts(auto, lessons, step),
             judged: autoscaler.scaler.accuracy.judged,
@@ -138,9 +145,9 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
             LoadHistory::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
         let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
-        let outcomes = ScalingRule::ALL.map(|rule| Replayer { trace: &needs, auto: &auto, start, fixed }.run(rule));
-        let budget =
-            service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(DEFAULT_ERROR_BUDGET);
+        let budget = service.error_budget();
+        let replayer = Replayer { trace: &needs, auto: &auto, start, fixed, budget };
+        let outcomes = ScalingRule::ALL.map(|rule| replayer.run(rule));
         Ok(Replay {
             schema: SCHEMA,
             service: name,
