@@ -359,6 +359,9 @@ pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
         ]);
     }
     if let WorkloadKind::Service(service) = workload.kind {
+        if !service.update.analysis.is_empty() {
+            findings.reject("canary(analysis)", "nothing would run the checks; use manual_promotion instead");
+        }
         let has_objectives = service.deadline.is_some() || !service.objectives.is_empty();
         findings.differ([
             (has_objectives, "deadline, slo()", "nothing is measured; `compile --target prometheus` writes rules"),

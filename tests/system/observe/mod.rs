@@ -4,6 +4,7 @@ mod browser;
 mod history;
 mod hostile;
 mod prometheus;
+mod promql;
 mod receivers;
 
 use std::process::{Child, Command, Stdio};

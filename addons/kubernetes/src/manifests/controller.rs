@@ -240,10 +240,11 @@ impl Compiler<'_> {
 
     fn autoscaler(&mut self, name: &ServiceName, scaled: &ObjectId, autoscale: &Autoscale, unit: &icefield_spec::Unit) {
         let Autoscale { min, max, idle, target, scale_down_delay, learn, day: _, recommend: _ } = autoscale;
-        let is_own = target.requests.is_some() || target.latency.is_some() || target.slo.is_some();
+        let is_own =
+            target.requests.is_some() || target.latency.is_some() || target.slo.is_some() || !target.queries.is_empty();
         self.findings.differ([
             (*learn, "auto(learn)", "scaling is reactive, without forecasts"),
-            (is_own, "auto(target)", "request, latency and SLO targets are not supported; CPU is used instead"),
+            (is_own, "auto(target)", "request, latency, SLO and PromQL targets are not supported; CPU is used instead"),
             (!target.metrics.is_empty(), "auto(target)", "custom metrics need an adapter for custom.metrics.k8s.io"),
             (idle.is_some(), "auto(min)", "scale-to-zero is not supported; one replica always runs"),
             (unit.cpu.millis() == 0, "auto(target)", "CPU utilization cannot be measured without a CPU request"),

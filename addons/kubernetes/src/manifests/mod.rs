@@ -258,6 +258,7 @@ impl Compiler<'_> {
             taints: _,
             volumes: _,
             privileged: _,
+            prometheus: _,
             domains: _,
             ports: _,
         } = quota;

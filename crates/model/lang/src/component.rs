@@ -50,6 +50,7 @@ pub(crate) enum Component {
     Mount(ContainerMount),
     LogSink(SinkTarget),
     Prometheus(HttpEndpoint),
+    Promql(Box<crate::functions::promql::Promql>),
     Alerts(AlertReceiver),
     Route(AnyRoute),
     /// A redirect or a page.

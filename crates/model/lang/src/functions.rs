@@ -29,6 +29,7 @@ mod package;
 mod placement;
 mod port;
 mod process;
+pub(crate) mod promql;
 mod push;
 mod resource;
 mod restart;
@@ -170,6 +171,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &objective::SLO,
     &telemetry::TELEMETRY,
     &telemetry::PROMETHEUS,
+    &promql::PROMQL,
     &telemetry::WEBHOOK,
     &telemetry::EMAIL,
     &namespace::NAMESPACE,

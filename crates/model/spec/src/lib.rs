@@ -65,6 +65,7 @@ pub use network::route::{
 };
 pub use observability::log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProtocol};
 pub use observability::objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
+pub use observability::query::{CanaryCheck, Query, QueryTarget, ViolatedBound};
 pub use observability::telemetry::{AlertReceiver, EmailReceiver, Telemetry};
 pub use problem::Problem;
 pub use problems::Problems;

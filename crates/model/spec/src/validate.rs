@@ -29,6 +29,7 @@ mod nix;
 mod package;
 mod policy;
 mod process;
+mod queries;
 mod resources;
 mod rules;
 mod run;

@@ -22,6 +22,8 @@ pub struct Reading {
     pub latency: Option<f32>,
     /// The sums of the target's custom metrics, in order.
     pub metrics: Vec<Option<f32>>,
+    /// The results of the target's queries, in order.
+    pub queries: Vec<Option<f32>>,
 }
 
 /// One metric of a [`LoadTarget`].
@@ -37,6 +39,8 @@ pub enum Signal {
     Slo,
     /// One of [`LoadTarget::metrics`], by its position.
     Metric(usize),
+    /// One of [`LoadTarget::queries`], by its position.
+    Query(usize),
 }
 
 impl Signal {
@@ -48,6 +52,7 @@ impl Signal {
             Self::Latency => "latency".into(),
             Self::Slo => target.slo.iter().map(|slo| format!("SLO {slo}")).collect(),
             Self::Metric(at) => target.metrics.keys().nth(at).cloned().unwrap_or_default(),
+            Self::Query(at) => target.queries.keys().nth(at).map(ToString::to_string).unwrap_or_default(),
         }
     }
 }
@@ -99,9 +104,11 @@ impl Meter {
         ];
         let own = target.metrics.values().zip(&reading.metrics).enumerate();
         let own = own.map(|(at, (level, sum))| (Signal::Metric(at), per_replica(*sum, *level)));
+        let queries = target.queries.values().zip(&reading.queries).enumerate();
+        let queries = queries.map(|(at, (query, result))| (Signal::Query(at), per_replica(*result, query.per_replica)));
         let mut most = None::<(Signal, f32)>;
         let mut is_complete = true;
-        for (signal, replicas) in parts.into_iter().flatten().chain(own) {
+        for (signal, replicas) in parts.into_iter().flatten().chain(own).chain(queries) {
             match plausible(replicas) {
                 Some(replicas) if most.is_none_or(|(_, most)| replicas > most) => most = Some((signal, replicas)),
                 Some(_) => {}

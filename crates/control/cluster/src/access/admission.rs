@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Bytes, Millis, Name, Rules, ServiceName, Spec, Unit, Volume, VolumeSource};
+use icefield_spec::{Bytes, Millis, Name, Rules, Service, ServiceName, Spec, Unit, Volume, VolumeSource};
 
 use super::budget::exceeded_budgets;
 use crate::State;
@@ -91,6 +91,12 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     found.extend(exceeded_budgets(before, after, namespaces));
     found.extend(exceeded_pool_quotas(before, after));
     found.extend(namespaces.iter().filter_map(|team| state.exceeded_disk_quota(team, after)));
+    for (name, service) in &after.services {
+        let had_queries = || before.and_then(|before| before.services.get(name)).is_some_and(Service::has_queries);
+        if is_own(&service.namespace) && service.has_queries() && !after.may_query(name) && !had_queries() {
+            found.push(format!("service {name} uses promql(), which needs namespace(prometheus = True)"));
+        }
+    }
     let gateway_ports = gateway_ports(after);
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
         if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {

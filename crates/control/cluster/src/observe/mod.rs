@@ -30,7 +30,7 @@ pub(crate) use foreign_ports::ForeignPorts;
 pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;
 pub(crate) use observations::is_healthy;
-pub use observations::{FindingSource, Observations};
+pub use observations::{CheckOutcome, FindingSource, Observations};
 pub(crate) use reconnect_rate::ReconnectRate;
 pub use registration::{is_removed, registration};
 pub use traffic::TrafficAverages;

@@ -1,3 +1,4 @@
+mod analysis;
 mod findings;
 mod heartbeat_age;
 mod relayed_liveness;
@@ -9,6 +10,8 @@ use icefield_api::{Alive, Condition, EventKind, Heartbeat, Line, ReplicaReport, 
 use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
+use self::analysis::Analysis;
+pub use self::analysis::CheckOutcome;
 pub use self::findings::FindingSource;
 use self::relayed_liveness::Session;
 use super::budget::Budget;
@@ -57,6 +60,7 @@ pub struct Observations {
     budgets: BTreeMap<Name, Budget>,
     notes: Vec<Note>,
     findings: BTreeMap<FindingSource, Vec<Condition>>,
+    analyses: BTreeMap<ServiceName, Analysis>,
     events: Vec<(EventKind, String, String)>,
     pub(super) watch: ServerObservations,
     /// The CPU that replicas are expected to use, as learned from the history.
@@ -98,6 +102,7 @@ impl Observations {
             budgets: BTreeMap::new(),
             notes: Vec::new(),
             findings: BTreeMap::new(),
+            analyses: BTreeMap::new(),
             events: Vec::new(),
             watch: ServerObservations::default(),
             loads: super::ExpectedLoads::default(),

@@ -2,7 +2,8 @@
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState};
 use icefield_cluster::Applied;
-use icefield_spec::{Dependency, Millis, Share, Spec, Spread, Strategy, Update, Wait};
+use icefield_cluster::observe::CheckOutcome;
+use icefield_spec::{CanaryCheck, Dependency, Millis, Query, Share, Spec, Spread, Strategy, Update, Wait};
 
 use crate::declare::{AT_ONCE, blue_green, canary, name, only, service, spec, surging, updated};
 use crate::world::World;
@@ -401,4 +402,56 @@ fn a_service_with_a_failed_dependency_waits_and_keeps_its_replicas() {
     world.apply(&ordered("v3", "v3"));
     world.until(60_000, |world| world.rollout() == RolloutState::Done);
     assert_eq!(world.known_revisions(), only("v3"));
+}
+
+/// Returns a cluster whose canary of "v2" has just begun to bake for five seconds, with one check.
+fn analysed_canary() -> World {
+    let analysed = |version| {
+        let mut spec = canary(version, Share::Count(1), Wait::Hold(Millis::new(5_000)));
+        let query = Query { promql: "errors".into(), max_age: Query::MAX_AGE };
+        let check = CanaryCheck { query, min: None, max: Some(1.into()) };
+        spec.services.get_mut("web").unwrap().update.analysis.insert(name("errors"), check);
+        let prometheus = serde_json::from_str(r#"{"prometheus": {"url": "http://prometheus"}}"#).unwrap();
+        Spec { telemetry: Some(prometheus), ..spec }
+    };
+    let mut world = World::settled(&analysed("v1"));
+    world.apply(&analysed("v2"));
+    world.until(30_000, |world| world.phase() == RolloutPhase::Held);
+    world
+}
+
+fn check(world: &mut World, outcome: CheckOutcome) {
+    let now = world.time();
+    world.seen.record_analysis(&world.state, &name("web"), outcome, now);
+    world.run(500);
+}
+
+#[test]
+fn a_canary_is_promoted_only_by_checks_that_pass_after_its_bake_time() {
+    let mut world = analysed_canary();
+    check(&mut world, CheckOutcome::Passed);
+    world.run(90_000);
+    check(&mut world, CheckOutcome::Inconclusive("no data".into()));
+    world.change_leader();
+    world.run(10_000);
+    assert_eq!((world.rollout(), world.phase()), (RolloutState::Progressing, RolloutPhase::Held));
+    check(&mut world, CheckOutcome::Passed);
+    world.until(30_000, |world| world.is_settled() && world.revisions() == only("v2"));
+}
+
+#[test]
+fn the_third_violation_rolls_a_canary_back_and_a_retry_starts_without_any() {
+    let violated = || CheckOutcome::Violated("errors is 7".into());
+    let mut world = analysed_canary();
+    for outcome in [violated(), CheckOutcome::Passed, violated()] {
+        check(&mut world, outcome);
+    }
+    assert_eq!(world.rollout(), RolloutState::Progressing);
+    check(&mut world, violated());
+    world.until(30_000, World::is_rolled_back);
+    assert_eq!(world.state.services["web"].rollout.message, "the canary analysis failed: errors is 7");
+    world.rollout_action(RolloutAction::Retry);
+    world.until(30_000, |world| world.phase() == RolloutPhase::Held);
+    check(&mut world, violated());
+    assert_eq!(world.rollout(), RolloutState::Progressing);
 }

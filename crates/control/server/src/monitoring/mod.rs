@@ -61,6 +61,7 @@ pub(crate) struct Monitoring {
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
     /// The usage of the services' replicas, as this leader has last read it from the history.
     uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
+    query_results: Mutex<prometheus::QueryResults>,
     risks: Mutex<risks::RiskTracker>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
@@ -106,6 +107,7 @@ impl Monitoring {
             recorder: Mutex::default(),
             autoscalers: Mutex::default(),
             uses: Mutex::default(),
+            query_results: Mutex::default(),
             risks: Mutex::default(),
             hardware: Mutex::default(),
             traffic: Mutex::default(),
@@ -139,6 +141,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = record::run(&app) => {}
                 () = autoscale::learn(&app) => {}
                 () = sizes::learn(&app) => {}
+                () = prometheus::run(&app) => {}
                 () = export::run(&app) => {}
                 () = alerts::notify(&app) => {}
                 () = alerts::ping(&app) => {}

@@ -71,6 +71,7 @@ async fn record(
     let own = Arc::clone(app);
     let (mut frame, requests, decided) = blocking(move || {
         let mut frame = recorder.close(time, &declared, &status);
+        own.monitoring.query_results.lock().add_to(&mut frame, time.1);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
         let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
         decided.sizes = sizes::near_limits(&state, &frame);

@@ -84,6 +84,8 @@ pub enum ConditionKind {
     ServiceDown,
     /// A service has fewer healthy replicas than declared.
     ServiceDegraded,
+    /// A PromQL query of a service has no usable result, so its autoscaling or its canary holds.
+    QueryFailing,
     /// The last rollout of a service or base has failed.
     RolloutFailed,
     /// The last run of a job has failed.

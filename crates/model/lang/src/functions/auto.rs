@@ -59,8 +59,8 @@ pub(crate) static AUTO: Function = Function {
                 "{\"cpu\": 0.7}",
                 "{\"cpu\": 0.8}",
                 "The target load per replica: \"cpu\" utilization as a fraction of the service's cpu, \"requests\" per second, p99 \
-                 \"latency\", the name of an \"slo\", or a custom metric such as \"queue_length\". With several targets, the \
-                 highest replica count wins.",
+                 \"latency\", the name of an \"slo\", a custom metric such as \"queue_length\", or any name with a promql(). With \
+                 several targets, the highest replica count wins.",
             ),
             optional(
                 "scale_down_delay",
@@ -178,6 +178,9 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
     arg.entries(|key, value| {
         let mut target = target.borrow_mut();
         match key {
+            _ if value.is_component() => {
+                target.queries.insert(arg.key(key).as_name(key)?, super::promql::target(value)?);
+            }
             "cpu" => target.cpu = Some(level(value)?),
             "requests" => target.requests = Some(level(value)?),
             "latency" => target.latency = Some(value.millis()?),
@@ -195,7 +198,7 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
     Some(target.into_inner())
 }
 
-fn level(arg: &Arg<'_, '_>) -> Option<Level> {
+pub(super) fn level(arg: &Arg<'_, '_>) -> Option<Level> {
     let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 0.7", None) };
     Level::try_from(number).map_or_else(|error| arg.reject(error.to_string(), None), Some)
 }

@@ -51,6 +51,12 @@ pub(crate) static NAMESPACE: Function = Function {
                 "False",
                 "Lets the namespace's deployers use the host users, groups and capabilities that nodes allow.",
             ),
+            optional(
+                "prometheus",
+                "True",
+                "False",
+                "Lets the namespace's services use promql(), which can read the metrics of all namespaces.",
+            ),
         ],
         example: "namespace(\"team-a\", replicas = 100, cpu = 20, memory = \"40GiB\")",
     },
@@ -69,6 +75,7 @@ pub(crate) static NAMESPACE: Function = Function {
             domains: call.field("domains", |arg| arg.items(super::route::host)).into_iter().flatten().collect(),
             ports: call.field("ports", |arg| arg.items(port_number)).into_iter().flatten().collect(),
             privileged: call.field_or("privileged", false, |arg| arg.flag()),
+            prometheus: call.field_or("prometheus", false, |arg| arg.flag()),
             team: None,
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Namespace(quota));

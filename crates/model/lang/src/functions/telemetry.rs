@@ -27,7 +27,7 @@ pub(crate) static TELEMETRY: Function = Function {
                 "prometheus",
                 "prometheus(\"http://10.0.0.9:9090\")",
                 "None",
-                "The Prometheus that charts are read from.",
+                "The Prometheus for charts and promql().",
             ),
             optional(
                 "alerts",

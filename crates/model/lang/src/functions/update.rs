@@ -1,6 +1,9 @@
-use icefield_spec::{Millis, Share, Strategy, Update, Wait};
+use std::collections::BTreeMap;
+
+use icefield_spec::{CanaryCheck, Millis, Name, Share, Strategy, Update, Wait};
 
 use super::{Function, Outcome};
+use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional};
@@ -73,6 +76,12 @@ pub(crate) static CANARY: Function = Function {
                 "The percentage of requests that gateways and the mesh send to the canaries; by default the same share as any \
                  replica.",
             ),
+            optional(
+                "analysis",
+                "{\"errors\": promql(\"sum(rate(errors_total[1m]))\", max = 1)}",
+                "{}",
+                "Named promql() checks that run while the canaries bake. Three violations fail the rollout; missing data holds it.",
+            ),
             MANUAL_PROMOTION,
             MAX_UNAVAILABLE,
             MAX_SURGE,
@@ -92,7 +101,8 @@ pub(crate) static CANARY: Function = Function {
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
         let wait = wait(call, DEFAULT_BAKE_TIME);
         let traffic = call.field("traffic", |arg| arg.integer(0, 100));
-        let update = Update { traffic, ..rolling(call, Strategy::Canary { share, wait }) };
+        let analysis = call.field_or("analysis", BTreeMap::new(), analysis);
+        let update = Update { traffic, analysis, ..rolling(call, Strategy::Canary { share, wait }) };
         outcome(call, update)
     },
 };
@@ -161,6 +171,11 @@ fn steps(call: &mut Call<'_, '_>, update: Update) -> Update {
         rollback: call.field_or("rollback", update.rollback, |arg| arg.flag()),
         ..update
     }
+}
+
+fn analysis(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, CanaryCheck>> {
+    let checks = arg.entries(|key, value| Some((arg.key(key).as_name(key)?, super::promql::check(value)?)))?;
+    Some(checks.into_iter().map(|(_, check)| check).collect())
 }
 
 fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {

@@ -89,6 +89,7 @@ impl Base {
             deadline: Millis::new(600_000),
             rollback: true,
             traffic: None,
+            analysis: Default::default(),
         })
     }
 }

@@ -43,6 +43,9 @@ pub struct Quota {
     /// True if its deployers may use NixOS modules, and the users, groups and capabilities that nodes allow.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
+    /// True if its services may run PromQL queries, which can read the metrics of all namespaces.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub prometheus: bool,
     /// The team whose stacks implicitly created the namespace, if the fleet does not declare it. Its replicas count towards that team's
     /// quota. Set by the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -2,4 +2,5 @@
 
 pub(crate) mod log_sink;
 pub(crate) mod objective;
+pub(crate) mod query;
 pub(crate) mod telemetry;

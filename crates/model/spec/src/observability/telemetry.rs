@@ -14,7 +14,7 @@ pub struct Telemetry {
     /// The OpenTelemetry collector that gets metrics and traces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<HttpEndpoint>,
-    /// The Prometheus that charts are read from.
+    /// The Prometheus for charts, autoscaling and canary analysis.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prometheus: Option<HttpEndpoint>,
     /// The receivers of alerts.

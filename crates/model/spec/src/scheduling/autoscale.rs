@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Millis, Name, Objective, Service, ServiceName, Spec};
+use crate::{Millis, Name, Objective, QueryTarget, Service, ServiceName, Spec};
 
 /// The horizontal autoscaling settings of a service.
 ///
@@ -53,6 +53,16 @@ pub struct LoadTarget {
     /// Targets for custom metrics, such as queue length.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metrics: BTreeMap<String, Level>,
+    /// Targets for PromQL queries.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub queries: BTreeMap<Name, QueryTarget>,
+}
+
+impl LoadTarget {
+    /// True if a target depends on the service's own metrics endpoint.
+    pub fn needs_metrics(&self) -> bool {
+        self.requests.is_some() || self.latency.is_some() || self.slo.is_some() || !self.metrics.is_empty()
+    }
 }
 
 impl Autoscale {

@@ -77,7 +77,7 @@ impl Check<'_> {
     }
 
     fn load_target(&mut self, at: &str, target: &LoadTarget, service: &Service) {
-        let LoadTarget { cpu, requests, latency, slo, metrics } = target;
+        let LoadTarget { cpu, requests, latency, slo, metrics, queries: _ } = target;
         if *target == LoadTarget::default() {
             self.report(at, "the target is empty").help = Some("write target = {\"cpu\": 0.7}".into());
         }

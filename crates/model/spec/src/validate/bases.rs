@@ -76,6 +76,10 @@ impl Check<'_> {
         } else if update.max_unavailable == 0 {
             self.report(at, "max_unavailable is 0, so no node could ever be updated");
         }
+        if !update.analysis.is_empty() {
+            self.report(at, "only the canary of a service can have an analysis").help =
+                Some("give the base a health check instead".into());
+        }
         self.rollout_timing(at, update);
     }
 }

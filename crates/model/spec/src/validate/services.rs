@@ -33,6 +33,7 @@ impl<'a> Check<'a> {
         self.affinity(&path, name, &service.rules);
         self.update(&path, service);
         self.monitoring(&path, service);
+        self.queries(&path, service);
         self.autoscale(&path, service);
         self.autosize(&path, &service.unit);
         self.gateway(&path, name, service);

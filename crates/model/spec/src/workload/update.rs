@@ -1,7 +1,9 @@
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Millis, Unit};
+use crate::{CanaryCheck, Millis, Name, Unit};
 
 /// The settings for the rollout of a new revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -31,6 +33,9 @@ pub struct Update {
     /// The percentage of the requests that gateways and the mesh send to the canaries; by default that of the replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<u8>,
+    /// The checks that canaries must pass while they bake.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub analysis: BTreeMap<Name, CanaryCheck>,
 }
 
 /// The strategies for replacing one revision by the next.
@@ -131,6 +136,7 @@ impl Default for Update {
             deadline: Millis::new(60_000),
             rollback: true,
             traffic: None,
+            analysis: BTreeMap::new(),
         }
     }
 }

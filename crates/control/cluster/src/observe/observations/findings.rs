@@ -18,6 +18,8 @@ pub enum FindingSource {
     Network,
     /// Right-sizing.
     Sizing,
+    /// The PromQL queries of services.
+    Queries,
 }
 
 impl Observations {

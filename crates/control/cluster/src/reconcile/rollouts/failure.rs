@@ -11,7 +11,7 @@ const MAX_CRASHES: u32 = 3;
 const CRASH_GRACE_DIVISOR: u64 = 4;
 
 impl RolloutView<'_> {
-    /// Returns the reason why the rollout has failed, if its replicas show a failure.
+    /// Returns the reason why the rollout has failed, if its replicas or its analysis show a failure.
     pub(super) fn failure(&self) -> Option<String> {
         let own = self.own.iter().find_map(|replica| {
             let advanced = self.is_advanced(replica);
@@ -22,7 +22,11 @@ impl RolloutView<'_> {
             let mut beside = self.surge.iter().chain(&self.green);
             beside.find_map(|replica| Some(self.failure_of(replica, true, needs_more)? + self.overlap_hint(replica)))
         };
-        own.or_else(beside)
+        let analysis = || {
+            let violation = self.seen.analysis(self.name, &self.record.rollout)?.failure()?;
+            Some(format!("the canary analysis failed: {violation}"))
+        };
+        own.or_else(beside).or_else(analysis)
     }
 
     /// Returns a hint if `extra` may have failed only because the old replica on its node listens on an undeclared port.

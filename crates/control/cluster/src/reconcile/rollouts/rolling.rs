@@ -1,8 +1,9 @@
 use icefield_api::RolloutPhase;
-use icefield_spec::{ReplicaIndex, Strategy, Wait};
+use icefield_spec::{Millis, ReplicaIndex, Strategy, Wait};
 
 use super::spread::pick_evenly;
 use super::view::RolloutView;
+use crate::observe::CheckOutcome;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
 
@@ -37,16 +38,27 @@ impl RolloutView<'_> {
             return self.forward(left);
         }
         let has_lasted = tried.iter().all(|replica| self.is_ready_long_enough(replica));
+        let has_analysis = !self.service.update.analysis.is_empty();
         match (self.record.rollout.phase, self.wait()) {
+            (RolloutPhase::Held, Wait::Hold(time)) if has_analysis => {
+                (has_lasted && self.has_passed_analysis(time)).then_some(RolloutStep::Proceed)
+            }
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 (has_lasted && self.has_passed(time)).then_some(RolloutStep::Proceed)
             }
             (RolloutPhase::Held, Wait::Promotion) => None,
-            (_, Wait::Hold(time)) if has_lasted && time.get() == 0 => Some(RolloutStep::Proceed),
+            (_, Wait::Hold(time)) if has_lasted && time.get() == 0 && !has_analysis => Some(RolloutStep::Proceed),
             _ if has_lasted => Some(RolloutStep::Hold),
             // Additional replicas of an earlier revision may take the capacity that the canary phase needs.
             _ => self.forward(0),
         }
+    }
+
+    /// Returns true if the latest checks have passed, and ran after the whole `bake_time`.
+    fn has_passed_analysis(&self, bake_time: Millis) -> bool {
+        self.seen.analysis(self.name, &self.record.rollout).is_some_and(|analysis| {
+            analysis.outcome == CheckOutcome::Passed && self.has_passed(bake_time + (self.now - analysis.checked))
+        })
     }
 
     /// Gives up to `most` more replicas the target revision, as far as the limits allow.

@@ -3,7 +3,7 @@ use icefield_spec::{Service, ServiceName, Wait};
 
 use super::view::{OptionalSurge, RolloutView};
 use crate::State;
-use crate::observe::Observations;
+use crate::observe::{CheckOutcome, Observations};
 use crate::reconcile::desired_replicas::DesiredReplicas;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
@@ -31,6 +31,13 @@ impl RolloutView<'_> {
                 return Some(waits.unwrap_or_else(|| "starting".into()));
             }
             RolloutPhase::Held => {
+                match self.seen.analysis(self.name, rollout).map(|analysis| &analysis.outcome) {
+                    Some(CheckOutcome::Violated(violation)) => return Some(format!("canary analysis: {violation}")),
+                    Some(CheckOutcome::Inconclusive(cause)) => {
+                        return Some(format!("canary analysis is waiting for data: {cause}"));
+                    }
+                    Some(CheckOutcome::Passed) | None => {}
+                }
                 return Some(match self.wait() {
                     Wait::Hold(time) => format!("new replicas are healthy; continuing after {time}"),
                     Wait::Promotion => {

@@ -159,6 +159,7 @@ fn services(state: &Agreed) -> Vec<TargetGroup> {
                 ("service", service.name()),
                 ("pod", &pod_name(service, index)),
                 ("node", placed.node.as_str()),
+                ("revision", &placed.revision.short()),
             ];
             Some(group(&address, &metrics.path, &labels))
         })

@@ -5,7 +5,7 @@ use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler,
 use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
 use icefield_metrics::recorder::Frame;
-use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
+use icefield_spec::{Autoscale, Cpu, Millis, Service};
 
 use super::load::{STARTUP_COLUMN, reading, replica_cpu, start_seconds, value};
 use super::warm_up::WarmUp;
@@ -107,8 +107,7 @@ impl Autoscaler {
         let need = self.meter.need(service, &self.auto.target, &reading);
         let lacks_metrics = frame.problems.contains_key(&status.name);
         // The sum of the other replicas looks like a load that has fallen.
-        let is_partial =
-            lacks_metrics && self.auto.target != LoadTarget { cpu: self.auto.target.cpu, ..LoadTarget::default() };
+        let is_partial = lacks_metrics && self.auto.target.needs_metrics();
         let is_pinned = status.scale.is_some();
         let is_complete = !is_partial && need.is_some_and(|need| need.is_complete);
         let is_rolling = status

@@ -5,6 +5,8 @@ use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Frame, Subject, slow_column};
 use icefield_spec::{Autoscale, LoadTarget, ReplicaIndex, Service, ServiceName};
 
+use crate::monitoring::prometheus;
+
 /// The column with the maximum startup duration per step, in seconds.
 pub(super) const STARTUP_COLUMN: &str = "start_seconds_max";
 
@@ -30,6 +32,7 @@ pub(super) fn reading(service: &Service, target: &LoadTarget, points: &Points, r
         slow: limit.and_then(|limit| value(&slow_column(limit))),
         latency: value("latency_p99"),
         metrics: target.metrics.keys().map(|name| value(&format!("own.{name}"))).collect(),
+        queries: target.queries.keys().map(|name| value(&prometheus::column(name))).collect(),
     }
 }
 

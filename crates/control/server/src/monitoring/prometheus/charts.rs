@@ -1,7 +1,6 @@
 //! Reads charts from the Prometheus that is declared.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use icefield_api::{SCHEMA, SeriesSource, TimeSeries, percent_encode};
@@ -9,11 +8,9 @@ use icefield_spec::{HttpEndpoint, Timestamp};
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::external::{ExternalError, read_json};
+use super::QUERY_TIMEOUT;
 use crate::http::App;
-
-/// The query timeout, after which charts fall back to the built-in history.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::monitoring::{ExternalError, read_json};
 
 /// The response of `/api/v1/query_range`.
 #[derive(Deserialize)]

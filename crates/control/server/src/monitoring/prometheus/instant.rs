@@ -1,0 +1,106 @@
+//! Evaluates an instant query to one number, and checks that its data is fresh.
+
+use icefield_api::{Line, percent_encode};
+use icefield_client::{read_body, send_untrusted};
+use icefield_spec::{HttpEndpoint, Millis};
+use reqwest::Method;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::QUERY_TIMEOUT;
+use super::selectors::selectors;
+use crate::http::App;
+use crate::monitoring::ExternalError;
+
+/// The reason why a query has no usable result. It reads after the query's name.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("needs telemetry(prometheus = …)")]
+    NoPrometheus,
+    #[error("needs namespace(prometheus = True)")]
+    NotGranted,
+    #[error("cannot be sent to Prometheus: {0}")]
+    Request(#[from] ExternalError),
+    #[error("was rejected by Prometheus: {0}")]
+    Rejected(Line),
+    #[error("returns no data")]
+    NoData,
+    #[error("reads stale data: a selector has no sample in the last {0}")]
+    Stale(Millis),
+    #[error("returns {0} series; aggregate them, for example with sum()")]
+    ManySeries(usize),
+    #[error("returns a {0}, not a number")]
+    WrongType(Line),
+    #[error("returns a negative load")]
+    Negative,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    data: Option<Data>,
+    error: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Data {
+    result_type: String,
+    result: Value,
+}
+
+/// Returns the result of `expression`, which is not NaN.
+///
+/// Prometheus goes on answering from old samples: for its lookback of five minutes, and for the length of any range. A rate then falls as
+/// if the load had gone. So each selector that has series must have one with a sample within `max_age`, and some selector must have series.
+pub(super) async fn evaluate(
+    app: &App,
+    prometheus: &HttpEndpoint,
+    expression: &str,
+    max_age: Millis,
+) -> Result<f64, QueryError> {
+    let value = number(app, prometheus, expression).await?.ok_or(QueryError::NoData)?;
+    if let Some(query) = age_query(expression) {
+        let age = number(app, prometheus, &query).await?;
+        if age.is_none_or(|age| age > max_age.duration().as_secs_f64()) {
+            return Err(QueryError::Stale(max_age));
+        }
+    }
+    Ok(value)
+}
+
+/// Returns the query for the age of the most outdated selector of `expression`, in seconds; `None` if it has no selector.
+fn age_query(expression: &str) -> Option<String> {
+    // The label keeps `or` from dropping all but the first.
+    let newest = |(at, selector)| format!(r#"label_replace(max(timestamp({selector})), "selector", "{at}", "", "")"#);
+    let newest: Vec<String> = selectors(expression).into_iter().enumerate().map(newest).collect();
+    (!newest.is_empty()).then(|| format!("time() - min({})", newest.join(" or ")))
+}
+
+/// Returns the one number in the result; `None` if it is empty or NaN, like a ratio without requests.
+async fn number(app: &App, prometheus: &HttpEndpoint, expression: &str) -> Result<Option<f64>, QueryError> {
+    let Data { result_type, result } = match fetch(app, prometheus, expression).await? {
+        Response { error: Some(error), .. } => return Err(QueryError::Rejected(error.into())),
+        Response { data, .. } => data.ok_or(ExternalError::Unexpected)?,
+    };
+    let sample = match (result_type.as_str(), result.as_array().map(Vec::as_slice)) {
+        ("scalar", _) => &result,
+        ("vector", Some([])) => return Ok(None),
+        ("vector", Some([series])) => &series["value"],
+        ("vector", Some(all)) => return Err(QueryError::ManySeries(all.len())),
+        _ => return Err(QueryError::WrongType(result_type.into())),
+    };
+    let value: f64 = sample[1].as_str().and_then(|text| text.parse().ok()).ok_or(ExternalError::Unexpected)?;
+    Ok((!value.is_nan()).then_some(value))
+}
+
+async fn fetch(app: &App, prometheus: &HttpEndpoint, expression: &str) -> Result<Response, ExternalError> {
+    let url = format!("{}/api/v1/query?query={}", prometheus.url.trim_end_matches('/'), percent_encode(&expression));
+    let request = app.monitoring.outside.request_to(app, prometheus, Method::GET, &url).await?;
+    let response = send_untrusted(request.timeout(QUERY_TIMEOUT)).await?;
+    let status = response.status();
+    // With 400 and 422, the body says what is wrong with the query.
+    if !status.is_success() && ![400, 422].contains(&status.as_u16()) {
+        return Err(ExternalError::Status(status));
+    }
+    serde_json::from_slice(&read_body(response, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
+}
