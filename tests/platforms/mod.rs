@@ -1,6 +1,8 @@
-//! The tier `./test platforms`: clouds, Kubernetes and virtual machines.
+//! The tier `./test platforms`: clouds, Kubernetes, Nomad and virtual machines.
 
 mod backup_capture;
 mod clouds;
+mod conformance;
 mod kubernetes;
+mod nomad;
 mod vms;

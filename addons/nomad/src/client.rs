@@ -1,10 +1,8 @@
-use std::time::Duration;
-
 use icefield::CommandError;
-use icefield::connect::ca_bundle_path;
 use icefield::environment::variable;
 use icefield::paint::one_line;
 use icefield::platform::OnArgs;
+use icefield_platforms::command::http_client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use serde_json::Value;
@@ -29,17 +27,7 @@ impl Nomad {
     pub(super) fn connect(on: &OnArgs) -> Result<Self, CommandError> {
         let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
         let url = text("NOMAD_ADDR").unwrap_or_else(|| "http://127.0.0.1:4646".into()).trim_end_matches('/').to_owned();
-        let path = variable("NOMAD_CACERT").map_or_else(ca_bundle_path, Into::into);
-        let failed = |error: &dyn std::error::Error| {
-            CommandError::caused_by(format!("no valid CA certificates in {}", path.display()), error)
-        };
-        let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
-        let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
-        // Following a redirect would leak the ACL token.
-        let http = reqwest::Client::builder()
-            .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
-            .redirect(reqwest::redirect::Policy::none());
-        let http = http.timeout(Duration::from_secs(30)).build().map_err(|error| failed(&error))?;
+        let http = http_client(variable("NOMAD_CACERT").map(Into::into))?;
         let namespace = on.namespace.as_ref().map(ToString::to_string).or_else(|| text("NOMAD_NAMESPACE"));
         Ok(Self { http, url, namespace: namespace.unwrap_or_else(|| "default".into()), token: text("NOMAD_TOKEN") })
     }

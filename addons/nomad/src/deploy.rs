@@ -288,20 +288,26 @@ pub(crate) async fn control_rollout(
                 )
                 .await?;
         }
-        RolloutRequest::Promote => {
-            let found = deployment(&nomad, &job).await?.filter(|own| own["Status"] == "running");
-            let found = found.ok_or_else(|| CommandError::new(format!("{service} is not waiting for promotion")))?;
-            let deployment: String =
-                text(&found["ID"]).chars().filter(|own| own.is_ascii_alphanumeric() || *own == '-').collect();
-            nomad
-                .post(&format!("deployment/promote/{deployment}"), &json!({ "DeploymentID": deployment, "All": true }))
-                .await?;
-        }
+        RolloutRequest::Promote => promote(&nomad, &job, service).await?,
     }
     let Some(limit) = limit else { return output::line("applied").map(|()| 0) };
     let job = nomad.get(&job_path(id, "")).await?;
-    follow(Platform::Nomad, rollout_request == RolloutRequest::Undo, limit, async || {
-        Ok(view([(service.as_str(), &state(&nomad, &job).await?)].into_iter(), Tally::default()))
+    let is_undo = rollout_request == RolloutRequest::Undo;
+    follow(Platform::Nomad, is_undo, limit, async || {
+        let mut state = state(&nomad, &job).await?;
+        // Nomad reverts by an ordinary deployment, with canaries. A rollback needs no approval.
+        if is_undo && state == JobState::NeedsPromotion {
+            promote(&nomad, &job, service).await?;
+            state = JobState::Waiting("rolling back".into());
+        }
+        Ok(view([(service.as_str(), &state)].into_iter(), Tally::default()))
     })
     .await
+}
+
+async fn promote(nomad: &Nomad, job: &Value, service: &ServiceName) -> Result<(), CommandError> {
+    let found = deployment(nomad, job).await?.filter(|own| own["Status"] == "running");
+    let found = found.ok_or_else(|| CommandError::new(format!("{service} is not waiting for promotion")))?;
+    let id: String = text(&found["ID"]).chars().filter(|own| own.is_ascii_alphanumeric() || *own == '-').collect();
+    nomad.post(&format!("deployment/promote/{id}"), &json!({ "DeploymentID": id, "All": true })).await.map(drop)
 }

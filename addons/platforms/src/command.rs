@@ -1,5 +1,9 @@
 //! The input and the messages that the commands of both add-ons share.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
+use icefield::connect::ca_bundle_path;
 use icefield::paint::{one_line, style};
 use icefield::platform::SpecSource;
 use icefield::{CommandError, output};
@@ -31,6 +35,26 @@ impl From<Rejected> for CommandError {
             .fold(Self::new("the spec uses features that this platform does not support"), Self::cause);
         error.hint(format!("use var({PLATFORM_VARIABLE:?}, default = \"icefield\") to vary the spec by platform"))
     }
+}
+
+/// Returns an HTTP client that trusts the CAs in `ca_bundle`, by default the system's. Its requests time out after 30 s.
+///
+/// # Errors
+/// The file has no valid certificate.
+pub fn http_client(ca_bundle: Option<PathBuf>) -> Result<reqwest::Client, CommandError> {
+    let path = ca_bundle.unwrap_or_else(ca_bundle_path);
+    let failed = |error: &dyn std::error::Error| {
+        CommandError::caused_by(format!("no valid CA certificates in {}", path.display()), error)
+    };
+    let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
+    let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
+    reqwest::Client::builder()
+        .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
+        // Following a redirect would leak credentials.
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(Duration::from_secs(30))
+        .build()
+        .map_err(|error| failed(&error))
 }
 
 /// Writes a line for each difference to stderr.

@@ -107,8 +107,10 @@ pub struct Variables {
     declared: BTreeMap<String, Vec<Segment>>,
 }
 
+/// A part of a variable's value.
 #[derive(Clone)]
-enum Segment {
+pub enum Segment {
+    /// Text that must not be interpolated.
     Literal(String),
     /// A string in the platform's interpolation syntax.
     Native(String),
@@ -134,6 +136,11 @@ impl Variables {
         }
     }
 
+    /// Returns the unit's own variables, for a platform that cannot escape them. No literal follows another.
+    pub const fn declared(&self) -> &BTreeMap<String, Vec<Segment>> {
+        &self.declared
+    }
+
     fn segments(&self, text: &str) -> Vec<Segment> {
         let Ok(pieces) = pieces(text) else { return vec![Segment::Literal(text.into())] };
         let mut segments = Vec::new();
@@ -146,23 +153,23 @@ impl Variables {
                 },
             }
         }
+        // One literal may end with `$` and the next start with `{`, so they must be escaped together.
+        segments.dedup_by(|next, last| match (last, next) {
+            (Segment::Literal(last), Segment::Literal(next)) => {
+                last.push_str(next);
+                true
+            }
+            _ => false,
+        });
         segments
     }
 
-    /// Escapes adjacent literals together: one may end with `$` and the next start with `{`.
     fn render(&self, segments: &[Segment]) -> String {
-        let mut result = String::new();
-        let mut literal = String::new();
-        for segment in segments {
-            match segment {
-                Segment::Literal(text) => literal += text,
-                Segment::Native(text) => {
-                    result += &(self.escape)(&std::mem::take(&mut literal));
-                    result += text;
-                }
-            }
-        }
-        result + &(self.escape)(&literal)
+        let render = |segment: &Segment| match segment {
+            Segment::Literal(text) => (self.escape)(text),
+            Segment::Native(text) => text.clone(),
+        };
+        segments.iter().map(render).collect()
     }
 }
 

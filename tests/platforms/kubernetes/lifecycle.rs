@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::conformance::{Observations, check_table};
 use super::{KubernetesLab, is_ready, text};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill};
+use crate::platforms::conformance::{Observations, check_table};
 
 const FILE: &str = r#"
 cluster("conformance")
@@ -159,5 +159,5 @@ fn kills_and_updates_have_the_same_outcome_on_both_platforms() {
         (observe(&(&environment, &cluster)), other.join().unwrap())
     });
     cluster.stop();
-    check_table("lifecycle", &own, &other);
+    check_table("kubernetes/lifecycle", "Kubernetes", &own, &other);
 }

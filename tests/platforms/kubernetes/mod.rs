@@ -1,7 +1,6 @@
 //! Deployments to a real Kubernetes control plane.
 
 mod apply;
-mod conformance;
 mod istio;
 mod lifecycle;
 mod scheduler;

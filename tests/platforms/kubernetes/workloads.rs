@@ -1,112 +1,22 @@
 //! The first half of the conformance suite: the environment and connectivity of workloads, with a real kubelet.
 
-use std::io::Read as _;
-use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use icefield_lab::{Hosts, TestImage, require, write_script};
+use icefield_lab::{Hosts, TestImage, require};
 use serde_json::json;
 
-use super::conformance::{Observations, check_table};
 use super::{KubernetesLab, is_ready, text};
 use crate::common::secure::wait_for;
-use crate::common::{BUSYBOX_PACKAGE, DevCluster, TestEnvironment, output, service};
-
-/// Each system is a service that answers a connection with the output of a shell command, as (description, name, command,
-/// further arguments of `service()`).
-const SYSTEMS: [(&str, &str, &str, &str); 12] = [
-    (
-        "variables",
-        "variables",
-        r#"echo "$A" $(test $B = :$PORT_MAIN && echo and its port)"#,
-        r#"env = {"A": "$$5 $$(X) $ICEFIELD_SERVICE", "B": ":$PORT_MAIN"}"#,
-    ),
-    ("a secret in a variable", "secret", "echo $KEY", r#"env = {"KEY": secret("key")}"#),
-    ("a secret in a file", "secret-file", "cat $FILE_KEY", r#"files = [file("key", content = secret("key"))]"#),
-    (
-        "a file and a template",
-        "files",
-        "cat $FILE_A $FILE_B_C",
-        r#"files = [file("a", content = "plain, "), file("b/c", content = template("{{ service }} of {{ cluster }}"))]"#,
-    ),
-    ("a program with its files", "package", "tools/greet", ""),
-    ("the directory that it starts in", "directory", "echo *", ""),
-    ("a call by the file of endpoints", "caller", "call pair", r#"uses = ["pair"]"#),
-    ("a call into another namespace", "stranger", "call bank.vault", r#"uses = ["bank/vault"]"#),
-    (
-        "the endpoints of two replicas",
-        "counter",
-        "grep -o address $ICEFIELD_ENDPOINTS/pair.json | wc -l",
-        r#"uses = ["pair"]"#,
-    ),
-    ("the index of a replica", "index", "test $ICEFIELD_INDEX = 0 && echo 0 || echo a name", ""),
-    ("the index of one with a volume", "stateful", "echo $ICEFIELD_INDEX", r#"volumes = {"data": volume()}"#),
-    ("a volume after a crash", "survivor", "cat $VOLUME_DATA/starts", r#"volumes = {"data": volume()}"#),
-];
-
-/// Serves `$1`. The survivor crashes at its first start.
-const SERVE: &str = r#"#!/bin/busybox sh
-if [ "$ICEFIELD_SERVICE" = survivor ]; then
-  [ -e "$VOLUME_DATA/starts" ] || { echo -n "still there" >"$VOLUME_DATA/starts"; exit 1; }
-fi
-call='call() { nc $(sed -E "s/.*\"address\": *\"([^\"]*)\".*\"main\": *([0-9]+).*/\1 \2/" <<END
-$(tr -d "\n" <$ICEFIELD_ENDPOINTS/$1.json)
-END
-) </dev/null; }'
-exec /bin/busybox nc -ll -p "$PORT_MAIN" -e /bin/busybox sh -c "$call; $1"
-"#;
-
-fn declare(environment: &TestEnvironment) {
-    let mut file = String::from(
-        r#"cluster("conformance")
-node("only", cpu = 8, memory = "8GiB")
-namespace("bank")
-def system(name, answer, **more):
-    run = exec(["./serve", answer.replace("$", "$$")], package = directory("app"))
-    service(name, run = run, cpu = "10m", ports = {"main": dynamic()}, health = tcp("main"), update = rolling(deadline = "90s"), **more)
-system("pair", "echo pair answers", replicas = 2)
-system("vault", "echo vault answers", namespace = "bank")
-"#,
-    );
-    file.extend(SYSTEMS.map(|(_, name, command, more)| format!("system({name:?}, {command:?}, {more})\n")));
-    environment.write("icefield.star", &file);
-    environment.write("app/tools/greeting", "hello from a directory");
-    write_script(&environment.path("app/tools/greet"), "#!/bin/busybox sh\ncat $PACKAGE/tools/greeting\n");
-    write_script(&environment.path("app/serve"), SERVE);
-}
-
-/// Returns a workload's response. Retries until there is one, because routes lag slightly behind readiness.
-fn ask(name: &str, address: SocketAddr) -> String {
-    let mut answer = String::new();
-    wait_for(&format!("{name} to answer"), || {
-        let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(2)) else { return false };
-        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-        stream.read_to_string(&mut answer).is_ok() && !answer.is_empty()
-    });
-    format!("`{}`", answer.trim())
-}
-
-fn on_icefield() -> Observations {
-    let environment = TestEnvironment::new();
-    declare(&environment);
-    let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    environment.ok(["secret", "set", "key", "--file", environment.write("key", "hunter2").to_str().unwrap()]);
-    environment.ok(["apply", "--yes"]);
-    let status = cluster.status();
-    let address =
-        |name| format!("127.0.0.1:{}", service(&status, name)["replicas"][0]["ports"]["main"]).parse().unwrap();
-    let observations = SYSTEMS.map(|(description, name, ..)| (description, ask(name, address(name))));
-    cluster.stop();
-    observations.into()
-}
+use crate::common::{BUSYBOX_PACKAGE, output};
+use crate::platforms::conformance::{SYSTEMS, ask, check_table, declare, on_icefield};
 
 #[test]
 fn workloads_behave_the_same_on_both_platforms() {
     require::root();
     require::programs(&["containerd", "kubelet", "iptables", "nix"]);
     let coredns = require::program("coredns");
-    let own = on_icefield();
+    let own = on_icefield(&SYSTEMS);
     // All that this thread starts from now on shares a network of its own, which Kubernetes may change as it likes.
     let hosts = Hosts::new(1).unwrap();
     Hosts::enter(&hosts.namespace(1)).unwrap();
@@ -126,7 +36,7 @@ fn workloads_behave_the_same_on_both_platforms() {
     let _logs = LogsOnFailure(lab.plane.path(""));
     wait_for("the node", || lab.api.list("/api/v1/nodes").iter().any(is_ready));
 
-    declare(&lab.environment);
+    declare(&lab.environment, &SYSTEMS);
     lab.environment.set("ICEFIELD_SECRET_KEY", "hunter2");
     lab.expect(0, "apply --yes --base-image example.com/busybox:1");
     let address = |namespace: &str, name: &str| {
@@ -134,7 +44,7 @@ fn workloads_behave_the_same_on_both_platforms() {
         format!("{}:{}", text(&spec["clusterIP"]), spec["ports"][0]["port"]).parse().unwrap()
     };
     let other = SYSTEMS.map(|(description, name, ..)| (description, ask(name, address("conformance", name))));
-    check_table("workloads", &own, &other.into());
+    check_table("kubernetes/workloads", "Kubernetes", &own, &other.into());
 
     // A closure runs from the node's store, in an image that has nothing.
     let closure = format!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_platforms::workload::{
-    Directories, ReplicaFacts, Variables, Workload, closure, listening_ports, render_for_all,
+    Directories, ReplicaFacts, Segment, Variables, Workload, closure, listening_ports, render_for_all,
 };
 use icefield_spec::template::{Peer, TemplateData};
 use icefield_spec::{FileContent, MemoryLimit, Name, Package, ReplicaIndex, Revision, Run, Unit};
@@ -36,6 +36,42 @@ fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     // Nomad rejects an empty template.
     let text = if text.is_empty() { format!("{left_delim} \"\" {right_delim}") } else { text.to_owned() };
     api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
+}
+
+/// Escapes text for a driver's config, whose strings Nomad evaluates as HCL templates.
+fn escape_hcl(text: &str) -> String {
+    let head = text.trim_end_matches('$');
+    // A final `$` would escape a reference that follows it.
+    head.replace("${", "$${").replace("%{", "%%{") + &r#"${"$"}"#.repeat(text.len() - head.len())
+}
+
+/// Returns the name in a reference such as `${NOMAD_ALLOC_INDEX}`.
+fn referenced(text: &str) -> Option<&str> {
+    text.strip_prefix("${")?.strip_suffix('}')
+}
+
+/// Returns a value for a task's `Env`; `None` if it cannot stand there. `Env` has no escape for `${`, and is interpolated before the
+/// variables `late` are defined.
+fn plain_value(segments: &[Segment], late: &BTreeMap<String, String>) -> Option<String> {
+    let plain = |segment: &Segment| match segment {
+        Segment::Literal(text) if text.contains("${") => None,
+        Segment::Native(text) if referenced(text).is_some_and(|name| late.contains_key(name)) => None,
+        Segment::Literal(text) | Segment::Native(text) => Some(text.clone()),
+    };
+    segments.iter().map(plain).collect()
+}
+
+/// Returns the template for a value in an environment file. `hosts` has the template that prints each `…_HOST` variable.
+fn template_value(segments: &[Segment], hosts: &BTreeMap<String, String>) -> String {
+    // JSON strings are valid in Go templates and in environment files.
+    let unquoted = |pipeline: String| format!(r#"{{{{{pipeline} | toJSON | regexReplaceAll "^\"|\"$" ""}}}}"#);
+    let part = |segment: &Segment| match segment {
+        Segment::Native(text) if let Some(name) = referenced(text) => {
+            hosts.get(name).cloned().unwrap_or_else(|| unquoted(format!("env {}", json!(name))))
+        }
+        Segment::Literal(text) | Segment::Native(text) => unquoted(json!(text).to_string()),
+    };
+    format!("\"{}\"", segments.iter().map(part).collect::<String>())
 }
 
 impl JobWriter<'_> {
@@ -159,7 +195,7 @@ impl JobWriter<'_> {
         task: &mut api::Task,
     ) -> Variables {
         let unit = workload.unit;
-        let mut variables = Variables::new(given, |text| text.replace("${", "$${"));
+        let mut variables = Variables::new(given, escape_hcl);
         let mut set = |name: &str, value: String| variables.values.insert(name.to_owned(), value);
         set("ICEFIELD_INDEX", "${NOMAD_ALLOC_INDEX}".into());
         set("ICEFIELD_NODE", "${node.unique.name}".into());
@@ -200,6 +236,14 @@ impl JobWriter<'_> {
         }
         variables.values.extend(late.keys().map(|name| (name.clone(), format!("${{{name}}}"))));
         variables.add_declared(unit);
+        task.env.extend(variables.values.clone());
+        let hosts = late.clone();
+        for (name, segments) in variables.declared() {
+            match plain_value(segments, &hosts) {
+                Some(value) => task.env.insert(name.clone(), value),
+                None => late.insert(name.clone(), template_value(segments, &hosts)),
+            };
+        }
         for (name, value) in &unit.secret_env {
             let icefield_spec::SecretVariable::Plain(secret) = value else {
                 self.findings.reject("format_secret()", "store the whole value in a secret");
@@ -208,7 +252,7 @@ impl JobWriter<'_> {
             late.insert(name.clone(), self.secret(workload, secret, " | toJSON"));
             variables.values.insert(name.clone(), format!("${{{name}}}"));
         }
-        task.env.extend(variables.values.clone().into_iter().filter(|(name, _)| !late.contains_key(name)));
+        task.env.retain(|name, _| !late.contains_key(name));
         if !late.is_empty() {
             let lines = late.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
             task.templates.push(api::Template { envvars: true, ..template("secrets/env".into(), lines, "restart") });
