@@ -9,7 +9,8 @@
 //! | [`model`] | pods and nodes as input of the placement engine; no I/O | both |
 //! | [`controller`] | the webhook, the election, and the removal of scheduling gates | the Icefield scheduler |
 //! | [`install`] | the Icefield scheduler's own objects and permissions | the command line |
-//! | [`rebalance`], [`advice`] | evictions; risks of nodes and reservations | the command line |
+//! | [`rebalance`], `solvers` | evictions, and the search for them | the command line |
+//! | `prometheus`, `sync` | metrics; the node risks, Istio weights and reservations that follow from them | the command line |
 //! | [`clock`] | the label with the grade of a node's clock | each node |
 //!
 //! # Terms
@@ -23,7 +24,6 @@
 //!   commands can reconcile concurrently.
 //! - The scheduler never binds a pod, and only gates pods while there is a leader.
 
-pub mod advice;
 mod api;
 mod cli;
 pub mod clock;
@@ -36,8 +36,11 @@ mod kinds;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 pub mod manifests;
 pub mod model;
+mod prometheus;
 pub mod rebalance;
 pub mod rollouts;
+mod solvers;
+mod sync;
 
 pub use api::{ApiError, Kubernetes};
 pub use cli::main;

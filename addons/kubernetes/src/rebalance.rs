@@ -19,8 +19,7 @@ pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<()
         let pods = api.list("Pod", &pod.id.namespace, "").await?;
         let is_ready = |own: &&Object| {
             own.items("/metadata/ownerReferences").iter().any(|reference| reference["uid"] == owner)
-                && own.text("/metadata/deletionTimestamp").is_empty()
-                && own.items("/status/conditions").iter().any(|own| own["type"] == "Ready" && own["status"] == "True")
+                && own.is_ready_pod()
         };
         Ok::<_, ApiError>(pods.iter().filter(is_ready).count())
     };

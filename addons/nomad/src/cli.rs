@@ -52,7 +52,7 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
         }
         Task::Compile(task) => compile(&task).map(|()| 0),
         Task::Explain { .. } => Err(unsupported("`explain`", PLATFORM)),
-        Task::Rebalance { .. } => Err(unsupported("`cluster rebalance`", PLATFORM)),
+        Task::Rebalance(_) => Err(unsupported("`cluster rebalance`", PLATFORM)),
         Task::Import(_) => Err(unsupported("`import`", PLATFORM)),
     }
 }

@@ -2,15 +2,11 @@
 //!
 //! Those are not part of this repository. `ICEFIELD_CRDS` names a directory with them; see CONTRIBUTING.md.
 
-use std::process::Command;
-
 use super::{KubernetesLab, assert_has};
-use crate::common::output;
 
 #[test]
 #[ignore = "needs the published CRDs in ICEFIELD_CRDS"]
 fn custom_resources_pass_their_own_schemas() {
-    let definitions = std::env::var_os("ICEFIELD_CRDS").expect("ICEFIELD_CRDS must name a directory with the CRDs");
     let mut lab = KubernetesLab::start(&[]);
     lab.environment.write("icefield.star", include_str!("../../../addons/platforms/tests/everything.star"));
     lab.environment.write("app/run", "");
@@ -18,13 +14,7 @@ fn custom_resources_pass_their_own_schemas() {
         lab.environment.set(&format!("ICEFIELD_SECRET_{secret}"), "{}");
     }
     assert_has(&lab.expect(1, "plan --istio sidecar"), &["are Istio and the Gateway API installed"]);
-    let kubectl = || {
-        let mut command = Command::new("kubectl");
-        command.env("KUBECONFIG", lab.plane.kubeconfig());
-        command
-    };
-    output(kubectl().args(["apply", "--server-side", "-f"]).arg(definitions));
-    output(kubectl().args(["wait", "--for=condition=established", "crd", "--all", "--timeout=120s"]));
+    lab.install_crds();
     assert_has(&lab.expect(1, "plan"), &["--istio sidecar, ambient or off"]);
     for mode in ["sidecar", "ambient"] {
         for variant in ["-Dmtls=strict", "-Dmtls=permissive -Dtls=acme", "-Dreport=True -Dtls=self-signed"] {

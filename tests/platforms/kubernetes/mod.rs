@@ -4,13 +4,16 @@ mod apply;
 mod istio;
 mod lifecycle;
 mod scheduler;
+mod sync;
 mod workloads;
+
+use std::process::Command;
 
 use icefield_kubelab::{ApiClient, ControlPlane, SimulatedKubelets};
 use icefield_lab::require;
 use serde_json::{Value, json};
 
-use crate::common::{Outcome, TestEnvironment, assert_has, text};
+use crate::common::{Outcome, TestEnvironment, assert_has, output, text};
 
 /// A complete control plane, and a test environment with admin credentials for it.
 struct KubernetesLab {
@@ -31,7 +34,12 @@ impl KubernetesLab {
         environment.set("KUBECONFIG", plane.kubeconfig().to_str().unwrap());
         let api = plane.admin.clone();
         for (name, zone, tier) in nodes {
-            api.add_node(name, "4", "8Gi", json!({ "topology.kubernetes.io/zone": zone, "tier": tier }));
+            api.add_node(
+                name,
+                "4",
+                "8Gi",
+                json!({ "topology.kubernetes.io/region": "r", "topology.kubernetes.io/zone": zone, "tier": tier }),
+            );
         }
         Self { _kubelets: SimulatedKubelets::start(&plane), plane, environment, api }
     }
@@ -42,6 +50,18 @@ impl KubernetesLab {
         let outcome: Outcome = self.environment.run(command.split(' ').chain(["--on", "kubernetes"]));
         assert_eq!(outcome.code, Some(code), "{command}:\n{}{}", outcome.stdout, outcome.stderr);
         outcome.stdout + &outcome.stderr
+    }
+
+    /// Installs the CRDs in the directory `ICEFIELD_CRDS`.
+    fn install_crds(&self) {
+        let definitions = std::env::var_os("ICEFIELD_CRDS").expect("ICEFIELD_CRDS must name a directory with the CRDs");
+        let kubectl = || {
+            let mut command = Command::new("kubectl");
+            command.env("KUBECONFIG", self.plane.kubeconfig());
+            command
+        };
+        output(kubectl().args(["apply", "--server-side", "-f"]).arg(definitions));
+        output(kubectl().args(["wait", "--for=condition=established", "crd", "--all", "--timeout=120s"]));
     }
 
     /// Returns the pods of a service that are not terminating.

@@ -8,8 +8,8 @@ use icefield_lab::time::{Chrony, ServerFaults, TimeServer};
 use serde_json::{Value, json};
 
 use super::{KubernetesLab, assert_has, is_ready, text, variable};
+use crate::common::output;
 use crate::common::secure::wait_for;
-use crate::common::{DevCluster, output};
 
 const FILE: &str = r#"
 cluster("lab")
@@ -26,7 +26,7 @@ const NODES: [(&str, &str, &str); 4] =
     [("n1", "a", "front"), ("n2", "b", "front"), ("n3.example.com", "a", "back"), ("n4", "b", "back")];
 
 /// A running instance, and the address of its webhook.
-struct Instance(Child, String);
+pub(super) struct Instance(Child, String);
 
 impl Drop for Instance {
     fn drop(&mut self) {
@@ -67,7 +67,7 @@ impl Instance {
 }
 
 /// Installs the scheduler, and starts an instance that becomes the leader.
-fn install(lab: &KubernetesLab) -> Instance {
+pub(super) fn install(lab: &KubernetesLab) -> Instance {
     lab.environment.write("icefield.star", FILE);
     let address = reserve_port().unwrap().to_string();
     lab.environment.ok(["kubernetes", "scheduler", "install", "--address", &address]);
@@ -76,7 +76,7 @@ fn install(lab: &KubernetesLab) -> Instance {
     instance
 }
 
-fn nodes(lab: &KubernetesLab, service: &str) -> BTreeSet<String> {
+pub(super) fn nodes(lab: &KubernetesLab, service: &str) -> BTreeSet<String> {
     lab.pods(service).iter().map(|pod| text(&pod["spec"]["nodeName"]).to_owned()).collect()
 }
 
@@ -141,7 +141,6 @@ fn the_scheduler_places_explains_and_rebalances() {
     ] {
         assert_eq!(own.send(method, path, &json!({})).0, 403, "{method} {path}");
     }
-    the_forecast_of_another_cluster_reserves_capacity(&lab);
     a_pod_goes_to_the_node_with_a_good_clock(&lab);
 }
 
@@ -159,24 +158,6 @@ fn a_pod_goes_to_the_node_with_a_good_clock(lab: &KubernetesLab) {
     assert_eq!(nodes(lab, "stamp"), ["n2".to_owned()].into());
     labeller.signal("TERM");
     wait_for("the label's removal", || label().is_null());
-}
-
-fn the_forecast_of_another_cluster_reserves_capacity(lab: &KubernetesLab) {
-    let file = r#"
-cluster("lab")
-node("n1", cpu = 4, memory = "4GiB")
-node("n2", cpu = 4, memory = "4GiB")
-service("web", run = exec(["sleep", "600"]), replicas = auto(min = 6, max = 9))
-"#;
-    let _own = DevCluster::start(&lab.environment, &lab.environment.write("own/icefield.star", file), None);
-    assert_has(
-        &lab.environment.ok(["kubernetes", "sync"]),
-        &["failure risk is gone", "web: reserved capacity for 2 more replicas"],
-    );
-    wait_for("the placeholders", || {
-        lab.api.list("/api/v1/pods?labelSelector=icefield-reservation").iter().filter(|pod| is_ready(pod)).count() == 2
-    });
-    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["No changes."]);
 }
 
 #[test]

@@ -46,9 +46,9 @@ enum Command {
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
-    addon::main(PLATFORM.name(), |cluster, Cli { command }| match command {
+    addon::main(PLATFORM.name(), |_, Cli { command }| match command {
         Command::Scheduler(arguments) => scheduler::run(&arguments),
-        Command::Sync(arguments) => sync::run(cluster, &arguments),
+        Command::Sync(arguments) => sync::run(&arguments),
         Command::Forwarded(arguments) => run_forwarded(PLATFORM, arguments, run),
     })
 }
@@ -66,9 +66,7 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
         Task::Explain { on, service, index, json } => {
             runtime()?.block_on(placement::explain(on, &service, index, json))
         }
-        Task::Rebalance { on, search_time, max_moves, intent } => {
-            runtime()?.block_on(placement::rebalance(on, search_time, max_moves, intent))
-        }
+        Task::Rebalance(task) => runtime()?.block_on(placement::rebalance(&task)),
         Task::Compile(task) => compile::run(&task).map(|()| 0),
         Task::Import(task) => import::run(&task),
     }

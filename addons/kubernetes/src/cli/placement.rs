@@ -1,18 +1,20 @@
 //! `explain` and `rebalance`. Both feed the engine with the cluster as this user sees it.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use icefield::platform::{Intent, OnArgs, UNFINISHED, confirm};
+use icefield::platform::{Intent, OnArgs, RebalanceTask, SolverArg, UNFINISHED, confirm};
 use icefield::render::{Table, count};
 use icefield::{CommandError, output, render};
 use icefield_api::{ExplainedReplica, ServiceExplanation};
-use icefield_placement::Effort;
+use icefield_placement::{Effort, Improvement, Solver};
 use icefield_spec::{ReplicaIndex, ServiceName};
 use serde_json::json;
 
 use super::{ambiguous, connect};
 use crate::controller::has_leader;
-use crate::model::{PodInfo, Snapshot};
+use crate::model::{Move, PodInfo, Snapshot};
+use crate::prometheus::{Prometheus, now};
+use crate::solvers::{Qaoa, built_in};
 
 pub(crate) async fn explain(
     on: &OnArgs,
@@ -69,25 +71,36 @@ pub(crate) async fn explain(
     .map(|()| 0)
 }
 
-/// Searches for `time`, and proposes at most `max` evictions.
-pub(crate) async fn rebalance(
-    on: &OnArgs,
-    time: Duration,
-    max: Option<u32>,
-    intent: Intent,
-) -> Result<u8, CommandError> {
-    let api = connect(on).await?;
-    let snapshot = Snapshot::read(&api).await?;
+/// Searches for a better layout with the task's solver.
+fn search(snapshot: &Snapshot, task: &RebalanceTask<'_>) -> Result<(Improvement, Vec<Move>), CommandError> {
+    let RebalanceTask { on, search_time, max_moves, solver, .. } = *task;
     let is_in_scope = |pod: &PodInfo| on.namespace.as_ref().is_none_or(|own| *own == pod.id.namespace.as_str());
+    let qaoa = Qaoa::new(search_time.as_secs());
+    let solvers: &[&dyn Solver] = match solver {
+        SolverArg::BuiltIn(choice) => built_in(choice),
+        SolverArg::Qaoa => &[&qaoa],
+    };
     let start = Instant::now();
-    let stop = || start.elapsed() >= time;
-    let spent = || start.elapsed().div_duration_f64(time);
-    let moves = Some(max.map_or((snapshot.pods.len() / 10).max(10), |max| max as usize));
-    let (found, moves) = snapshot
-        .improve(&is_in_scope, &Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) });
+    let stop = || start.elapsed() >= search_time;
+    let spent = || start.elapsed().div_duration_f64(search_time);
+    let moves = Some(max_moves.map_or((snapshot.pods.len() / 10).max(10), |max| max as usize));
+    let effort = Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) };
+    let found = snapshot.improve(&is_in_scope, solvers, &effort);
+    qaoa.finish()?;
+    Ok(found)
+}
+
+/// Proposes evictions, and makes them unless the task only plans.
+pub(crate) async fn rebalance(task: &RebalanceTask<'_>) -> Result<u8, CommandError> {
+    let api = connect(task.on).await?;
+    let mut snapshot = Snapshot::read(&api).await?;
+    if let Some(url) = task.prometheus {
+        snapshot.usage = Prometheus::new(url)?.cpu_usage(now()).await?;
+    }
+    let (found, moves) = search(&snapshot, task)?;
     let before = found.before.points();
     let after = found.after.points();
-    let Intent::Apply { yes, follow } = intent else {
+    let Intent::Apply { yes, follow } = task.intent else {
         let moves: Vec<_> = moves.iter().map(|own| json!({ "pod": own.pod.id, "to": own.to })).collect();
         return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);
     };

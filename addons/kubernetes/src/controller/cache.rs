@@ -135,7 +135,11 @@ impl Cache {
         let nodes = contents.nodes.objects.as_ref()?;
         let pods = contents.pods.objects.as_ref()?;
         let has_work = pods.values().any(|pod| pod.node.is_none());
-        has_work.then(|| Snapshot { nodes: nodes.values().cloned().collect(), pods: pods.values().cloned().collect() })
+        has_work.then(|| Snapshot {
+            nodes: nodes.values().cloned().collect(),
+            pods: pods.values().cloned().collect(),
+            ..Snapshot::default()
+        })
     }
 
     /// Records a decision before the watch reports it, so that the next round does not allocate the same capacity twice.

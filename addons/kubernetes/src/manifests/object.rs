@@ -77,6 +77,12 @@ impl Object {
         self.0["metadata"]["annotations"][key].as_str()
     }
 
+    /// True if this pod is ready, and not terminating.
+    pub fn is_ready_pod(&self) -> bool {
+        self.text("/metadata/deletionTimestamp").is_empty()
+            && self.items("/status/conditions").iter().any(|own| own["type"] == "Ready" && own["status"] == "True")
+    }
+
     /// Removes `resourceVersion`, making a write unconditional.
     pub fn clear_resource_version(&mut self) {
         if let Some(metadata) = self.0.get_mut("metadata").and_then(Value::as_object_mut) {

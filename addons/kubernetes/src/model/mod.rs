@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_placement::{
-    Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
-    Schedulability, Solution,
+    Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Objective, Placement, ReplicaId,
+    Schedulability, Solution, Solver,
 };
 use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Revision, Rules, ServiceName};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -23,7 +23,7 @@ use self::constraints::{PodTerm, selects, tolerates};
 pub use self::node::{NodeInfo, RISK_ANNOTATION};
 use self::pod::Amounts;
 pub use self::pod::PodInfo;
-use crate::manifests::keys;
+use crate::manifests::{ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
 /// The annotation of a pod with the node that the Icefield scheduler has chosen.
@@ -46,6 +46,8 @@ pub struct Snapshot {
     pub nodes: Vec<Arc<NodeInfo>>,
     /// The pods that have not terminated.
     pub pods: Vec<Arc<PodInfo>>,
+    /// The measured CPU usage by pod. If there is any, busy nodes have a cost, and other pods count with their requests.
+    pub usage: BTreeMap<ObjectId, Cpu>,
 }
 
 /// The decision about a gated pod.
@@ -79,7 +81,7 @@ struct LoadedEngine {
 }
 
 /// Derives a valid, collision-free name from `text`.
-fn engine_name(text: &str) -> Name {
+pub(crate) fn engine_name(text: &str) -> Name {
     Name::new(text).unwrap_or_else(|_| {
         let plain =
             text.chars().take(50).map(|own| if own.is_ascii_lowercase() || own.is_ascii_digit() { own } else { '-' });
@@ -224,14 +226,21 @@ impl Snapshot {
         let pods = api.list("Pod", "", "").await?;
         let nodes = nodes.into_iter().filter_map(|node| NodeInfo::of(&typed::<Node>(&node.0)?));
         let pods = pods.into_iter().filter_map(|pod| PodInfo::of(&typed::<Pod>(&pod.0)?));
-        Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })
+        Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect(), usage: BTreeMap::new() })
     }
 
     /// Loads an engine with the pods to place and the pods that already consume capacity.
     fn load_engine(&self, is_free: &dyn Fn(&PodInfo) -> bool, may_empty: bool) -> LoadedEngine {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
         let mut fed = LoadedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
-        self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
+        let mut hosts: Vec<Host> = self.nodes.iter().map(|node| host(node, may_empty)).collect();
+        if !self.usage.is_empty() {
+            hosts.iter_mut().for_each(Host::track_cpu_usage);
+            let mut objective = Objective::default();
+            objective.price_cpu_usage();
+            fed.engine.set_objective(objective);
+        }
+        hosts.into_iter().for_each(|host| fed.engine.set_host(host));
         let mut replica_context = SnapshotContext {
             taints: self.nodes.iter().flat_map(|node| &node.taints).map(|taint| (taint_name(taint), taint)).collect(),
             has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
@@ -249,7 +258,9 @@ impl Snapshot {
         let mut placement = Placement::default();
         for (service, mut pods) in services {
             pods.sort_by_key(|pod| (pod.created, pod.is_gated, &pod.id));
-            fed.engine.set_service(service.clone(), replica_context.demands(&pods, is_free));
+            let mut demands = replica_context.demands(&pods, is_free);
+            self.add_usage(&pods, &mut demands);
+            fed.engine.set_service(service.clone(), demands);
             for (index, pod) in ReplicaIndex::all().zip(pods) {
                 let replica = ReplicaId::new(service.clone(), index);
                 // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
@@ -262,6 +273,18 @@ impl Snapshot {
         }
         fed.engine.set_placement(&placement);
         fed
+    }
+
+    /// Gives the demands of one service the mean usage of its `pods`. An evicted pod's replacement will not use what that pod did.
+    fn add_usage(&self, pods: &[&Arc<PodInfo>], demands: &mut [Demand]) {
+        if self.usage.is_empty() {
+            return;
+        }
+        let measured: Vec<u64> = pods.iter().filter_map(|pod| Some(self.usage.get(&pod.id)?.millis())).collect();
+        let mean = measured.iter().fold(0, |sum, used| used.saturating_add(sum)).checked_div(measured.len() as u64);
+        for demand in demands {
+            demand.set_cpu_usage(mean.map_or(demand.cpu, Cpu::from_millis));
+        }
     }
 
     /// Returns the reason why the engine must not choose a pod's node.
@@ -357,7 +380,12 @@ impl Snapshot {
     }
 
     /// Searches for a better layout of the pods that the Icefield scheduler has placed or could have.
-    pub fn improve(&self, is_in_scope: &dyn Fn(&PodInfo) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
+    pub fn improve(
+        &self,
+        is_in_scope: &dyn Fn(&PodInfo) -> bool,
+        solvers: &[&dyn Solver],
+        effort: &Effort<'_>,
+    ) -> (Improvement, Vec<Move>) {
         let unsupported: BTreeSet<&str> =
             self.pods.iter().filter(|pod| self.unsupported_reason(pod).is_some()).map(|pod| pod.uid.as_str()).collect();
         let is_free = |pod: &PodInfo| {
@@ -366,7 +394,7 @@ impl Snapshot {
             is_managed && is_movable && pod.node.is_some() && is_in_scope(pod)
         };
         let LoadedEngine { mut engine, pods, nodes } = self.load_engine(&is_free, true);
-        let mut improvement = engine.improve(effort, &mut |_| {});
+        let mut improvement = engine.improve_with(solvers, effort);
         let moves = improvement.changes.drain(..).filter_map(|change| {
             let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };
             let failing = self.nodes.iter().find(|node| node.is_failing && pod.node.as_ref() == Some(&node.name));

@@ -28,7 +28,7 @@ fn two_nodes() -> Vec<Arc<NodeInfo>> {
 }
 
 fn decide(nodes: Vec<Arc<NodeInfo>>, pods: Vec<Arc<PodInfo>>) -> Vec<String> {
-    let decisions = Snapshot { nodes, pods }.decide().into_iter();
+    let decisions = Snapshot { nodes, pods, ..Snapshot::default() }.decide().into_iter();
     decisions
         .map(|decision| format!("{}: {}", decision.pod.id.name, decision.node.unwrap_or(decision.reason)))
         .collect()

@@ -71,6 +71,12 @@ enum QuantumCommand {
     /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield cluster rebalance --solver qaoa`
     #[command(hide = true)]
     Propose(ProposeArgs),
+    /// Improves the layout on stdin with QAOA, for the Kubernetes add-on
+    #[command(hide = true)]
+    Solve {
+        /// The time to search, in seconds
+        seconds: u64,
+    },
     /// Parses a circuit in a resource-limited worker process
     #[command(hide = true)]
     Read,
@@ -127,6 +133,7 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
             let task = arguments.circuit.task()?;
             on_cluster(&|runtime, client| runtime.block_on(start(client, &task, &arguments)))
         }
+        QuantumCommand::Solve { seconds } => propose::solve(seconds),
         QuantumCommand::Check { circuit, json } => check(&circuit.task()?, json.json),
         QuantumCommand::List { json } => on_cluster(&|runtime, client| runtime.block_on(list(client, json.json))),
         QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {

@@ -7,7 +7,7 @@ use icefield::{CommandError, output};
 use icefield_api::operations::{GetRebalanceProblem, ProposeLayout};
 use icefield_api::{RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceRequest};
 use icefield_client::Client;
-use icefield_optimizer::{Effort, Solver as _};
+use icefield_optimizer::{Effort, Problem, Solver as _};
 use icefield_spec::{Millis, Name};
 
 use crate::Qaoa;
@@ -32,19 +32,28 @@ pub(super) async fn run(client: &Client, arguments: &ProposeArgs) -> Result<u8, 
 
     let seed = basis.version.get();
     // The runtime's only thread must stay free to notice when the server closes the idle connection.
-    let search = tokio::task::spawn_blocking(move || {
-        let started = Instant::now();
-        let stop = || started.elapsed().as_secs() >= seconds;
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        Qaoa.improve(&problem, &layout, &Effort { seed, threads, steps: None, stop: &stop, spent: None }, &mut |_| ())
-    });
-    let found = search
-        .await
-        .map_err(|error| CommandError::caused_by("the solver crashed", &error))?
-        .map_err(|error| CommandError::caused_by("the server sent an invalid placement problem", &error))?;
+    let found = tokio::task::spawn_blocking(move || search(&problem, &layout, seed, seconds)).await;
+    let layout = found.map_err(|error| CommandError::caused_by("the solver crashed", &error))??;
 
     let solver = Name::new(Qaoa.name()).map_err(|error| CommandError::caused_by("invalid solver name", &error))?;
-    let request = RebalanceLayout { basis, solver, layout: found.assignment, moves };
+    let request = RebalanceLayout { basis, solver, layout, moves };
     output::json(&client.call(ProposeLayout, [], &request).await?)?;
     Ok(0)
+}
+
+/// Reads `[problem, layout]` as JSON from stdin, and prints the best layout that it finds in `seconds`.
+pub(super) fn solve(seconds: u64) -> Result<u8, CommandError> {
+    let (problem, layout): (Problem, Vec<Option<u32>>) = serde_json::from_reader(std::io::stdin().lock())
+        .map_err(|error| CommandError::caused_by("cannot read the placement problem", &error))?;
+    output::json(&search(&problem, &layout, 1, seconds)?)?;
+    Ok(0)
+}
+
+fn search(problem: &Problem, start: &[Option<u32>], seed: u64, seconds: u64) -> Result<Vec<Option<u32>>, CommandError> {
+    let started = Instant::now();
+    let stop = || started.elapsed().as_secs() >= seconds;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let found =
+        Qaoa.improve(problem, start, &Effort { seed, threads, steps: None, stop: &stop, spent: None }, &mut |_| ());
+    Ok(found.map_err(|error| CommandError::caused_by("invalid placement problem", &error))?.assignment)
 }

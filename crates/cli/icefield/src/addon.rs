@@ -90,7 +90,7 @@ pub(crate) fn forward(name: &str) -> CommandError {
 }
 
 /// Returns a command that runs the add-on `name`, or an error that says how to install it.
-pub(crate) fn command(name: &str) -> Result<process::Command, CommandError> {
+pub fn command(name: &str) -> Result<process::Command, CommandError> {
     let program = program_name(name);
     let path = find_program(&program).ok_or_else(|| {
         CommandError::new(format!("the add-on {program} is not installed"))

@@ -82,7 +82,7 @@ impl Profile {
     }
 
     /// Returns the offsets within the next `lead` seconds at which to check for a peak.
-    pub(crate) fn lookahead_offsets(&self, lead: u32) -> impl Iterator<Item = u32> {
+    pub fn lookahead_offsets(&self, lead: u32) -> impl Iterator<Item = u32> {
         (1..=lead.min(self.day)).rev().step_by((self.day as usize / self.parts.len()).max(1))
     }
 }

@@ -90,6 +90,7 @@ mod outcome;
 mod placement;
 mod replica;
 mod rules;
+mod usage;
 
 #[cfg(test)]
 mod examples;

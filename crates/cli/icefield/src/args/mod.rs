@@ -5,6 +5,7 @@ pub(crate) mod builders;
 pub(crate) mod clock;
 pub(crate) mod desired_spec;
 pub(crate) mod guest;
+pub(crate) mod solver;
 pub(crate) mod time;
 
 use std::path::PathBuf;

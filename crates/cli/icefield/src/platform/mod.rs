@@ -22,10 +22,11 @@ use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
 
 pub use self::import::{MAX_INPUT_SIZE, ManifestImport};
 pub(crate) use self::task::Delegation;
-pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
+pub use self::task::{CompileTask, DeployTask, RebalanceTask, Task, run_forwarded};
 use crate::args::SourceArgs;
 use crate::args::build::{BuildArgs, build_closures};
 pub use crate::args::clock::ChronyArgs;
+pub use crate::args::solver::SolverArg;
 pub use crate::commands::apply::ProgressView;
 use crate::commands::apply::{ROLLOUT_COMPLETE, confirmed, follow_progress};
 pub use crate::commands::status::unknown_service;

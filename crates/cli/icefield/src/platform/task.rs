@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_command::CommandError;
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
-use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SpecSource};
+use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SolverArg, SpecSource};
 use crate::cli::Cli;
 
 /// A built-in command that the add-on of a platform runs.
@@ -45,16 +45,7 @@ pub enum Task<'a> {
         json: bool,
     },
     /// Moves replicas to better nodes (`icefield cluster rebalance`).
-    Rebalance {
-        /// The target cluster.
-        on: &'a OnArgs,
-        /// The time to search for a better placement.
-        search_time: Duration,
-        /// The limit on the number of moved replicas.
-        max_moves: Option<u32>,
-        /// Selects between planning and applying the moves.
-        intent: Intent,
-    },
+    Rebalance(RebalanceTask<'a>),
     /// Writes the platform's manifests (`icefield compile`).
     Compile(CompileTask<'a>),
     /// Converts the platform's manifests to Starlark (`icefield import`).
@@ -63,6 +54,23 @@ pub enum Task<'a> {
 
 /// A task with the platform that it is for; `None` if a command is for Icefield itself.
 pub(crate) type Delegation<'a> = Option<(Platform, Task<'a>)>;
+
+/// The arguments of `icefield cluster rebalance`.
+#[derive(Debug, Clone, Copy)]
+pub struct RebalanceTask<'a> {
+    /// The target cluster.
+    pub on: &'a OnArgs,
+    /// The time to search for a better placement.
+    pub search_time: Duration,
+    /// The limit on the number of moved replicas.
+    pub max_moves: Option<u32>,
+    /// The solver that searches.
+    pub solver: SolverArg,
+    /// The URL of the Prometheus that has the CPU usage.
+    pub prometheus: Option<&'a str>,
+    /// Selects between planning and applying the moves.
+    pub intent: Intent,
+}
 
 /// The options of `plan` and `apply`.
 #[derive(Debug)]

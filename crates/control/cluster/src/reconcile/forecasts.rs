@@ -4,21 +4,12 @@
 use std::collections::BTreeMap;
 
 use icefield_api::Reservation;
-use icefield_placement::{Change, ChangeKind, Demand, Engine, Objective, ReplicaId, Weight};
-use icefield_spec::{Amount, Cpu, ReplicaIndex, Service, ServiceName, Size, Spec, Timestamp};
+use icefield_placement::{Change, ChangeKind, Demand, Engine, Objective, ReplicaId};
+use icefield_spec::{Cpu, ReplicaIndex, Service, ServiceName, Size, Spec, Timestamp};
 
 use super::host::{UnjoinedNodes, host};
 use super::objective::objective;
 use crate::State;
-
-/// The scheduler resource that represents measured CPU usage, in millicores.
-const CPU_USAGE: &str = "cpu-in-use";
-/// Each node's capacity of that resource. It is effectively unlimited, so usage only affects the score.
-const UNLIMITED: u64 = 1 << 40;
-/// The percentage of a node's CPUs that can be in use at no cost.
-const SOFT_CAPACITY: u64 = 70;
-/// The cost per millicore above the soft capacity, in billionths of a point: 100 points per core.
-const OVERLOAD_COST: Weight = Weight { factor: 100_000_000, shift: 0 };
 
 /// Usage and forecasts from the leader's metrics history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,24 +33,18 @@ impl Forecasts {
             return;
         }
         for mut host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
-            let soft_capacity = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(UNLIMITED);
-            host.resources.insert(CPU_USAGE.into(), Amount::Count(UNLIMITED));
-            host.reserve.resources.insert(CPU_USAGE.into(), Amount::Count(UNLIMITED - soft_capacity));
+            host.track_cpu_usage();
             engine.set_host(host);
         }
         let mut objective: Objective = objective(spec);
-        objective.soft_reserve.insert(CPU_USAGE.into(), OVERLOAD_COST);
+        objective.price_cpu_usage();
         engine.set_objective(objective);
     }
 
     /// Adds the measured use and the expected replicas of a service to its demands.
     pub(super) fn extend(&self, name: &ServiceName, demands: &mut Vec<Demand>, placeholders: &mut Placeholders) {
         if let Some(used) = self.usage.get(name) {
-            // Clamp implausible reports: no replica uses a thousand cores.
-            let used = Amount::Count(used.millis().min(1_000_000));
-            for demand in demands.iter_mut() {
-                demand.resources.insert(CPU_USAGE.into(), used);
-            }
+            demands.iter_mut().for_each(|demand| demand.set_cpu_usage(*used));
         }
         let room = (Reservation::MAX - placeholders.0.len()) as u32;
         let count = self.expected.get(name).map_or(0, |count| room.min(*count));

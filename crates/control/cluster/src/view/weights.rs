@@ -19,11 +19,7 @@ pub(super) fn set_endpoint_weights(state: &State, service: &ServiceName, endpoin
     }
     let mut shares = canary.unwrap_or_else(|| vec![1.0; endpoints.len()]);
     for (share, endpoint) in shares.iter_mut().zip(&*endpoints) {
-        *share *= match state.avoided_risk_level(&endpoint.node) {
-            None => 1.0,
-            Some(RiskLevel::Raised) => 0.5,
-            Some(RiskLevel::High) => 0.1,
-        };
+        *share *= state.avoided_risk_level(&endpoint.node).map_or(1.0, RiskLevel::weight);
     }
     let sum: f64 = shares.iter().sum();
     shares.iter_mut().for_each(|share| *share /= sum);

@@ -58,6 +58,16 @@ pub struct Hardware {
     pub clock: Timestamp,
 }
 
+impl RiskLevel {
+    /// Returns the load-balancing weight of a node at this level; a node without a risk has 1.
+    pub const fn weight(self) -> f64 {
+        match self {
+            Self::Raised => 0.5,
+            Self::High => 0.1,
+        }
+    }
+}
+
 impl fmt::Display for RiskLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

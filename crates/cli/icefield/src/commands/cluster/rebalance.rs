@@ -2,18 +2,17 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use console::Term;
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_command::rollout::{RolloutScope, StatusFollower};
-use icefield_spec::{Millis, SolverChoice};
+use icefield_spec::Millis;
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::commands::apply;
-use crate::platform::{Delegation, Intent, OnArgs, Task};
+use crate::platform::{Delegation, Intent, OnArgs, RebalanceTask, SolverArg, Task};
 use crate::render::LiveText;
 use crate::{addon, connect, output, render};
 
@@ -32,8 +31,11 @@ pub(crate) struct RebalanceArgs {
     moves: Option<u32>,
     /// The solver; auto runs search and bifurcation in parallel and takes the best valid placement; qaoa runs locally, and needs the
     /// icefield-quantum add-on [default: search]
-    #[arg(long, value_parser = solver(), conflicts_with = "on")]
+    #[arg(long, value_parser = SolverArg::parser())]
     solver: Option<SolverArg>,
+    /// With --on kubernetes: the Prometheus to read the pods' CPU usage from
+    #[arg(long, value_name = "URL", requires = "on")]
+    prometheus: Option<String>,
     /// Reserve capacity for the replicas that auto() services are forecast to need within this time
     #[arg(long, value_name = "TIME", conflicts_with = "on")]
     ahead: Option<Millis>,
@@ -55,32 +57,20 @@ pub(crate) struct RebalanceArgs {
     on: OnArgs,
 }
 
-/// The value of `--solver`.
-#[derive(Debug, Clone, Copy)]
-enum SolverArg {
-    /// Solvers that the leader runs.
-    BuiltIn(SolverChoice),
-    /// The solver of the quantum add-on, which runs on this machine.
-    Qaoa,
-}
-
-fn solver() -> impl TypedValueParser<Value = SolverArg> {
-    let all = || {
-        let built_in = SolverChoice::ALL.map(|(word, choice)| (word, SolverArg::BuiltIn(choice)));
-        built_in.into_iter().chain([("qaoa", SolverArg::Qaoa)])
-    };
-    let find =
-        move |word: String| all().find(|(own, _)| *own == word).map(|(_, solver)| solver).ok_or("no such solver");
-    PossibleValuesParser::new(all().map(|(word, _)| word)).try_map(find)
-}
-
 impl RebalanceArgs {
     pub(crate) fn delegation(&self) -> Delegation<'_> {
         let platform = self.on.on?;
         let follow = (!self.no_wait).then(|| self.timeout.duration());
         let intent = if self.json.json { Intent::Plan { json: true } } else { Intent::Apply { yes: self.yes, follow } };
-        let search_time = Duration::from_secs(self.seconds);
-        Some((platform, Task::Rebalance { on: &self.on, search_time, max_moves: self.moves, intent }))
+        let task = RebalanceTask {
+            on: &self.on,
+            search_time: Duration::from_secs(self.seconds),
+            max_moves: self.moves,
+            solver: self.solver.unwrap_or_default(),
+            prometheus: self.prometheus.as_deref(),
+            intent,
+        };
+        Some((platform, Task::Rebalance(task)))
     }
 }
 
@@ -92,7 +82,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
             output::line("rebalancing stopped and reserved capacity released")?;
             return Ok(0);
         }
-        let proposal = match arguments.solver.unwrap_or(SolverArg::BuiltIn(SolverChoice::default())) {
+        let proposal = match arguments.solver.unwrap_or_default() {
             SolverArg::BuiltIn(solver) => {
                 let RebalanceArgs { seconds, moves, ahead, .. } = *arguments;
                 let request = RebalanceRequest { seconds: Some(seconds), moves, solver: Some(solver), ahead };

@@ -1,0 +1,74 @@
+//! The solvers of a rebalance.
+
+use std::io::{BufWriter, Write as _};
+use std::process::Stdio;
+
+use icefield::{CommandError, addon};
+use icefield_ising::Bifurcation;
+use icefield_optimizer::{Annealing, Effort, Improved, InvalidProblem, Problem, Progress, Solver, evaluate};
+use icefield_spec::SolverChoice;
+use parking_lot::Mutex;
+
+/// Returns the solvers to run for `choice`. The first one wins ties.
+pub(crate) fn built_in(choice: SolverChoice) -> &'static [&'static dyn Solver] {
+    match choice {
+        SolverChoice::Auto => &[&Annealing, &Bifurcation],
+        SolverChoice::Search => &[&Annealing],
+        SolverChoice::Bifurcation => &[&Bifurcation],
+    }
+}
+
+/// Runs `icefield quantum solve`. If that fails, the layout stays as it is, and [`Self::finish`] returns the error.
+pub(crate) struct Qaoa {
+    seconds: u64,
+    error: Mutex<Option<CommandError>>,
+}
+
+impl Qaoa {
+    pub(crate) const fn new(seconds: u64) -> Self {
+        Self { seconds, error: Mutex::new(None) }
+    }
+
+    pub(crate) fn finish(self) -> Result<(), CommandError> {
+        self.error.into_inner().map_or(Ok(()), Err)
+    }
+
+    fn solve(&self, problem: &Problem, start: &[Option<u32>]) -> Result<Vec<Option<u32>>, CommandError> {
+        let failed = |error: &dyn std::error::Error| CommandError::caused_by("icefield-quantum failed", error);
+        let mut command = addon::command("quantum")?;
+        command.args(["solve", &self.seconds.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().map_err(|error| failed(&error))?;
+        let written = child.stdin.take().map_or(Ok(()), |stdin| {
+            let mut stdin = BufWriter::new(stdin);
+            serde_json::to_writer(&mut stdin, &(problem, start))?;
+            stdin.flush()
+        });
+        let output = child.wait_with_output().map_err(|error| failed(&error))?;
+        if !output.status.success() {
+            return Err(CommandError::new(format!("icefield-quantum failed: {}", output.status)));
+        }
+        written.map_err(|error| failed(&error))?;
+        serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))
+    }
+}
+
+impl Solver for Qaoa {
+    fn name(&self) -> &'static str {
+        "qaoa"
+    }
+
+    fn improve(
+        &self,
+        problem: &Problem,
+        start: &[Option<u32>],
+        _: &Effort<'_>,
+        _: &mut dyn FnMut(&Progress),
+    ) -> Result<Improved, InvalidProblem> {
+        let assignment = self.solve(problem, start).unwrap_or_else(|error| {
+            *self.error.lock() = Some(error);
+            start.to_vec()
+        });
+        let (cost, _) = evaluate(problem, &assignment)?;
+        Ok(Improved { assignment, cost, steps: 0 })
+    }
+}
