@@ -12,7 +12,10 @@ jobs:
     uses: ./.github/workflows/ci.yml
 
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container: rust:bookworm
     defaults:
@@ -36,7 +39,7 @@ jobs:
       - run: ./dist
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: ${{ matrix.runner }}
           path: target/packages
           if-no-files-found: error
 
@@ -47,12 +50,25 @@ jobs:
     timeout-minutes: 10
     permissions:
       contents: write
+      # To sign with Sigstore.
+      id-token: write
+      attestations: write
     steps:
       - uses: actions/download-artifact@v5
         with:
-          name: packages
-      - run: sha256sum --check SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes ./*
+          path: builds
+      - name: Check and merge the builds
+        run: |
+          mkdir release
+          for build in builds/*; do
+            (cd "$build" && sha256sum --check SHA256SUMS)
+            cp "$build"/* release
+          done
+          sort --unique --key 2 builds/*/SHA256SUMS >release/SHA256SUMS
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: release/*
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes release/*
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}

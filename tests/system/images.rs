@@ -1,5 +1,6 @@
 //! Images of NixOS, by the real Nix and a stand-in for nixpkgs, and the packages of `./dist`.
 
+use std::env::consts::ARCH;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,7 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
 
 #[test]
 fn the_packages_install_the_program() {
-    require::programs(&["nix", "dpkg-deb"]);
+    require::programs(&["nix", "dpkg-deb", "curl"]);
     let environment = TestEnvironment::new();
     for addon in ["kubernetes", "nomad", "quantum"] {
         icefield_lab::write_script(&environment.path(&format!("icefield-{addon}")), "#!/bin/sh\n");
@@ -84,17 +85,26 @@ fn the_packages_install_the_program() {
             profile/bin/icefield-$addon
             grep -q icefield-$addon SHA256SUMS
         done
-        chmod -R u+w store"#;
+        chmod -R u+w store
+        export ICEFIELD_RELEASE_URL=file://$PWD
+        ICEFIELD_INSTALL_DIR=$PWD/bin sh install.sh nomad >&2
+        bin/icefield --version
+        bin/icefield-nomad
+        for addon in icefield-nomad-*; do echo damaged >>$addon; done
+        ICEFIELD_INSTALL_DIR=$PWD/empty sh install.sh nomad 2>&1 | grep -q 'does not match SHA256SUMS'
+        rmdir empty"#;
     let mut shell = Command::new("sh");
     shell
         .env("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n")
         .env("HOME", environment.path(""));
     let output = shell.args(["-ec", script]).current_dir(environment.path("out")).output().unwrap();
     let version = env!("CARGO_PKG_VERSION");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("icefield {version}\n").repeat(2), "{output:?}");
-    let bill: Value =
-        serde_json::from_slice(&fs::read(environment.path(&format!("out/icefield-{version}.cdx.json"))).unwrap())
-            .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("icefield {version}\n").repeat(3), "{output:?}");
+    assert!(output.status.success(), "{output:?}");
+    let bill: Value = serde_json::from_slice(
+        &fs::read(environment.path(&format!("out/icefield-{version}-{ARCH}-linux.cdx.json"))).unwrap(),
+    )
+    .unwrap();
     let has = |name: &str| bill["components"].as_array().unwrap().iter().any(|one| one["name"] == name);
     assert!(has("rustls") && !has("proptest"), "it lists what is in the program, and not what tests it");
     assert!(has("kube") && has("prism-q"), "it lists the libraries of the add-ons");
