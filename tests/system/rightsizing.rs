@@ -115,6 +115,7 @@ service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu 
     );
     let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &text), None);
     cluster.until("it runs", all_healthy);
+    wait_for("the condition", || environment.run(["status"]).stdout.contains("max_overload is 0.1%"));
     environment.write("icefield.star", &format!(r#"{text}node("n2", cpu = 1, memory = "1GiB")"#));
     environment.ok(["apply", "--yes"]);
     wait_for("the move", || environment.ok(["events"]).contains("moved from n1 to n2: n1 risks overload"));

@@ -61,7 +61,7 @@ exporter("queue", "queue", update = rolling(healthy_for = "0s"))
 def worker(name, query, namespace = None):
     service(name, run = exec(["sleep", "999"]), update = rolling(healthy_for = "0s"), namespace = namespace,
         replicas = auto(max = 5, scale_down_delay = "1s", target = {"backlog": promql(query, per_replica = 10, max_age = "5s")}))
-worker("worker", "sum by (job) (last_over_time(jobs_waiting{service='queue'}[5m]))")
+worker("worker", "sum(last_over_time(jobs_waiting{service='queue'}[5m])) + 0 * sum by () (up)")
 worker("typo", "sum(jobs_waiting")
 worker("many", "up")
 namespace("shop")
@@ -77,7 +77,7 @@ worker("tenant", "sum(jobs_waiting)", namespace = "shop")
     until_status_says(&environment, "shop/tenant holds its replica count: the query backlog needs namespace(");
     assert_eq!(replicas("shop/tenant"), 1);
 
-    // The query goes on returning 30 for five minutes.
+    // The query goes on returning 30 for five minutes, and its other selector stays fresh.
     fs::remove_file(environment.path("queue")).unwrap();
     until_status_says(&environment, "worker holds its replica count: the query backlog reads stale data");
     wait_for("the blocker", || environment.ok(["service", "forecast", "worker"]).contains("no metrics for its target"));

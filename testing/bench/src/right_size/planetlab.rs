@@ -59,7 +59,7 @@ pub(super) struct Point {
 }
 
 impl Point {
-    fn new(setting: f64, days: &[Fleet]) -> Self {
+    fn new(setting: f64, days: &[SizedFleet]) -> Self {
         let node_samples: usize = days.iter().map(|day| day.node_samples).sum();
         let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole as f64;
         Self {
@@ -149,9 +149,9 @@ impl Pair {
     }
 
     /// Runs VPA, whose updater replaces a machine when its recommendation has changed by a tenth. Its moves are not limited.
-    fn run_vpa(&self, proposals: &[Vec<f64>], factor: f64, packing: Packing) -> Fleet {
+    fn run_vpa(&self, proposals: &[Vec<f64>], factor: f64, packing: Packing) -> SizedFleet {
         let sizes = |pass: usize| Vec::from_iter(proposals[pass].iter().map(|millis| (millis * factor).ceil() as u64));
-        let mut fleet = Fleet::new(sizes(0), packing);
+        let mut fleet = SizedFleet::new(sizes(0), packing);
         for pass in 0..DAY / PASS {
             for (machine, size) in sizes(pass).into_iter().enumerate() {
                 if size.abs_diff(fleet.granted[machine]) * 10 > fleet.granted[machine] {
@@ -164,16 +164,16 @@ impl Pair {
     }
 
     /// Runs the judged day as the leader would.
-    fn run_icefield(&self, target: f64, calibration: &mut Calibration) -> Fleet {
+    fn run_icefield(&self, target: f64, calibration: &mut Calibration) -> SizedFleet {
         let estimate = |day: FleetDay<'_>, calibration: Calibration| -> Vec<CpuEstimate> {
             day.estimate(calibration.miscoverage(target)).into_iter().flatten().collect()
         };
         // Shares depend on a placement, so the day before ran with VPA's sizes.
         let cores = self.day_before(0);
-        let before = Fleet::new(cores.iter().map(|day| vpa_millis(day) as u64).collect(), Packing::Spread);
+        let before = SizedFleet::new(cores.iter().map(|day| vpa_millis(day) as u64).collect(), Packing::Spread);
         let mut estimates = estimate(FleetDay { cores: &cores, nodes: &before.nodes }, *calibration);
         let mut wanted: Vec<u64> = estimates.iter().map(|estimate| estimate.size.millis()).collect();
-        let mut fleet = Fleet::new(wanted.clone(), Packing::Spread);
+        let mut fleet = SizedFleet::new(wanted.clone(), Packing::Spread);
         for time in (0..DAY).step_by(PASS) {
             fleet.serve(self, time);
             let day = FleetDay { cores: &self.day_before(time + PASS), nodes: &fleet.nodes };
@@ -201,7 +201,7 @@ fn vpa_millis(day: &[f32]) -> f64 {
 }
 
 /// The nodes of one day, and its counters.
-struct Fleet {
+struct SizedFleet {
     nodes: Vec<LoadedNode>,
     /// The size of each machine, in millicores.
     granted: Vec<u64>,
@@ -210,7 +210,7 @@ struct Fleet {
     moves: usize,
 }
 
-impl Fleet {
+impl SizedFleet {
     /// Packs machines on as many nodes as the first fit needs.
     fn new(sizes: Vec<u64>, packing: Packing) -> Self {
         let nodes = packing.pack(&sizes, Packing::FirstFit.pack(&sizes, 0).len());

@@ -370,4 +370,15 @@ mod tests {
             assert_eq!(violations(&sample.state, &spec, &[name("bank")].into()), [""; 0]);
         }
     }
+
+    #[test]
+    fn promql_needs_a_grant() {
+        let mut spec = declared(&[]);
+        let checks = serde_json::from_str(r#"{"q": {"query": {"promql": "up", "max_age": "2m"}, "max": 1}}"#).unwrap();
+        spec.services.get_mut("shop/web").unwrap().update.analysis = checks;
+        let check = |spec: &Spec| violations(&State::default(), spec, &[name("shop")].into());
+        assert_eq!(check(&spec), ["service shop/web uses promql(), which needs namespace(prometheus = True)"]);
+        spec.namespaces.get_mut("shop").unwrap().prometheus = true;
+        assert_eq!(check(&spec), [""; 0]);
+    }
 }

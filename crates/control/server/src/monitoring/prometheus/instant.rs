@@ -1,5 +1,7 @@
 //! Evaluates an instant query to one number, and checks that its data is fresh.
 
+use std::time::Duration;
+
 use icefield_api::{Line, percent_encode};
 use icefield_client::{read_body, send_untrusted};
 use icefield_spec::{HttpEndpoint, Millis};
@@ -8,9 +10,12 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::QUERY_TIMEOUT;
-use super::selectors::selectors;
+use super::selectors::{longest_range, selectors};
 use crate::http::App;
 use crate::monitoring::ExternalError;
+
+/// The time for which Prometheus by default answers an instant query from an old sample.
+const LOOKBACK: Duration = Duration::from_secs(300);
 
 /// The reason why a query has no usable result. It reads after the query's name.
 #[derive(Debug, thiserror::Error)]
@@ -23,16 +28,16 @@ pub(super) enum QueryError {
     Request(#[from] ExternalError),
     #[error("was rejected by Prometheus: {0}")]
     Rejected(Line),
-    #[error("returns no data")]
+    #[error("returns no data, or NaN")]
     NoData,
-    #[error("reads stale data: a selector has no sample in the last {0}")]
+    #[error("reads stale data: the series of a selector have ended, or are older than {0}")]
     Stale(Millis),
     #[error("returns {0} series; aggregate them, for example with sum()")]
     ManySeries(usize),
     #[error("returns a {0}, not a number")]
     WrongType(Line),
-    #[error("returns a negative load")]
-    Negative,
+    #[error("returns {0}, but a load must be finite and not negative")]
+    NotALoad(f32),
 }
 
 #[derive(Deserialize)]
@@ -51,7 +56,8 @@ struct Data {
 /// Returns the result of `expression`, which is not NaN.
 ///
 /// Prometheus goes on answering from old samples: for its lookback of five minutes, and for the length of any range. A rate then falls as
-/// if the load had gone. So each selector that has series must have one with a sample within `max_age`, and some selector must have series.
+/// if the load had gone. So each selector that had series in that time must still have one with a sample within `max_age`, and some
+/// selector must have series.
 pub(super) async fn evaluate(
     app: &App,
     prometheus: &HttpEndpoint,
@@ -59,21 +65,25 @@ pub(super) async fn evaluate(
     max_age: Millis,
 ) -> Result<f64, QueryError> {
     let value = number(app, prometheus, expression).await?.ok_or(QueryError::NoData)?;
-    if let Some(query) = age_query(expression) {
-        let age = number(app, prometheus, &query).await?;
-        if age.is_none_or(|age| age > max_age.duration().as_secs_f64()) {
-            return Err(QueryError::Stale(max_age));
-        }
+    if let Some(query) = staleness_query(expression, max_age)
+        && number(app, prometheus, &query).await?.is_some()
+    {
+        return Err(QueryError::Stale(max_age));
     }
     Ok(value)
 }
 
-/// Returns the query for the age of the most outdated selector of `expression`, in seconds; `None` if it has no selector.
-fn age_query(expression: &str) -> Option<String> {
-    // The label keeps `or` from dropping all but the first.
-    let newest = |(at, selector)| format!(r#"label_replace(max(timestamp({selector})), "selector", "{at}", "", "")"#);
-    let newest: Vec<String> = selectors(expression).into_iter().enumerate().map(newest).collect();
-    (!newest.is_empty()).then(|| format!("time() - min({})", newest.join(" or ")))
+/// Returns a query that has a result if the data of `expression` is stale; `None` if that has no selector.
+fn staleness_query(expression: &str, max_age: Millis) -> Option<String> {
+    let window = longest_range(expression).saturating_add(LOOKBACK).as_secs();
+    let max_age = max_age.duration().as_secs_f64();
+    let selectors = selectors(expression);
+    // A failed scrape ends a series at once for an instant selector, but a range still has its samples.
+    let fresh = |selector: &&str| format!("(time() - max(timestamp({selector})) <= {max_age})");
+    let ended = |selector: &&str| format!("(count(last_over_time({selector}[{window}s])) unless {})", fresh(selector));
+    let any_ended = Vec::from_iter(selectors.iter().map(ended)).join(" or ");
+    let any_fresh = Vec::from_iter(selectors.iter().map(fresh)).join(" or ");
+    (!selectors.is_empty()).then(|| format!("{any_ended} or absent({any_fresh})"))
 }
 
 /// Returns the one number in the result; `None` if it is empty or NaN, like a ratio without requests.

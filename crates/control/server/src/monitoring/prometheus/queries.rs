@@ -123,12 +123,11 @@ impl Round<'_> {
         let mut results = Vec::new();
         for (name, target) in &auto.target.queries {
             let error = match self.evaluate(&target.query).await {
-                Ok(load) if load < 0.0 => QueryError::Negative,
-                Ok(load) if load.is_infinite() => QueryError::WrongType("division by zero".to_owned().into()),
-                Ok(load) => {
+                Ok(load) if (0.0..f32::INFINITY).contains(&(load as f32)) => {
                     results.push((name.clone(), load as f32));
                     continue;
                 }
+                Ok(load) => QueryError::NotALoad(load as f32),
                 Err(error) => error,
             };
             failures.push(self.failure(name, &target.query, &error, "holds its replica count"));
@@ -177,7 +176,7 @@ impl Round<'_> {
             return Err(QueryError::NotGranted);
         }
         let prometheus = self.spec.telemetry.as_ref().and_then(|telemetry| telemetry.prometheus.as_ref());
-        let expression = query.promql.replace("$revision", &self.revision.short());
+        let expression = query.promql.replace("${revision}", "$revision").replace("$revision", &self.revision.short());
         evaluate(self.app, prometheus.ok_or(QueryError::NoPrometheus)?, &expression, query.max_age).await
     }
 

@@ -1,5 +1,7 @@
 //! Finds the series that a PromQL expression reads. This needs only its tokens; Prometheus checks the grammar.
 
+use std::time::Duration;
+
 /// Keywords that a parenthesized list of labels may follow.
 const GROUPING: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 const KEYWORDS: [&str; 8] = ["and", "or", "unless", "atan2", "bool", "offset", "inf", "nan"];
@@ -32,6 +34,33 @@ pub(super) fn selectors(expression: &str) -> Vec<&str> {
         at = last + 1;
     }
     found
+}
+
+/// Returns the longest range or subquery range in `expression`, in whole seconds; zero if it has none.
+pub(super) fn longest_range(expression: &str) -> Duration {
+    let tokens = tokens(expression);
+    let ranges = tokens.windows(2).filter(|pair| pair[0].1 == "[").filter_map(|pair| pair[1].1.split(':').next());
+    Duration::from_secs(ranges.map(seconds).max().unwrap_or(0))
+}
+
+/// Parses a duration such as `1h30m`, without its milliseconds.
+fn seconds(duration: &str) -> u64 {
+    let numbers = duration.split(|character: char| !character.is_ascii_digit()).filter(|part| !part.is_empty());
+    let units = duration.split(|character: char| character.is_ascii_digit()).filter(|part| !part.is_empty());
+    let part = |(number, unit): (&str, &str)| {
+        let unit = match unit {
+            "s" => 1,
+            "m" => 60,
+            "h" => 3_600,
+            "d" => 86_400,
+            "w" => 7 * 86_400,
+            "y" => 365 * 86_400,
+            _ => 0,
+        };
+        unit * u64::from(number.parse::<u32>().unwrap_or(0))
+    };
+    // Prometheus 3 also takes a plain number of seconds.
+    numbers.zip(units.chain(["s"])).map(part).fold(0, u64::saturating_add)
 }
 
 /// Splits an expression into words, strings and single characters, each with its offset. Comments are dropped.
@@ -72,6 +101,12 @@ fn string_length(text: &str, quote: char) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_longest_range_is_found() {
+        let expressions = ["x", r#"x{a="[9h]"}[90]"#, "max_over_time(rate(x[5m])[1h30m500ms:10h])"];
+        assert_eq!(expressions.map(|expression| longest_range(expression).as_secs()), [0, 90, 5_400]);
+    }
 
     #[test]
     fn only_selectors_are_found() {
