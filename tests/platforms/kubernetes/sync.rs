@@ -134,8 +134,13 @@ fn metrics_mark_nodes_reserve_capacity_and_move_pods() {
     assert_has(&sync(&lab, &url, &[]), &["n1: has no recent metrics", "reserved capacity for 0 more"]);
     assert_eq!(risk(&lab, "n1"), "high");
     let (_prometheus, url) = History::new(&["n1", "n2", "n3", "n4"]).serve(&lab);
-    assert_has(&sync(&lab, &url, &[]), &["n1: no longer at risk"]);
-    assert_eq!([risk(&lab, "n1"), risk(&lab, "n4")], [Value::Null, json!("raised")]);
+    let repeated = ["kubernetes", "sync", "--prometheus", &url, "--every", "1s"];
+    let _repeated = Helper::start(lab.environment.command().args(repeated));
+    wait_for("the mark's removal", || risk(&lab, "n1").is_null());
+    let mark = json!({ "icefield.dev/risk": "high", "icefield.dev/risk-reason": "outdated" });
+    lab.api.ok("PATCH", "/api/v1/nodes/n1", &json!({ "metadata": { "annotations": mark } }));
+    wait_for("the next pass", || risk(&lab, "n1").is_null());
+    assert_eq!(risk(&lab, "n4"), "raised");
 }
 
 #[test]
