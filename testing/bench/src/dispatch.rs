@@ -49,7 +49,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &raft_writes::measure(common, (*clients).max(1), (*rounds).max(1), each).await?)
             }
             Benchmark::Scale(arguments) => {
-                scale::measure(common, *arguments).await?.map_or(Ok(()), |it| print(common, &it))
+                scale::measure(common, arguments).await?.map_or(Ok(()), |it| print(common, &it))
             }
             Benchmark::Kubernetes(arguments) => print(common, &scale::kubernetes::measure(common, *arguments).await?),
             Benchmark::Observe(arguments) => print(common, &scale::observe::measure(common, *arguments).await?),

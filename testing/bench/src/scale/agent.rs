@@ -219,7 +219,6 @@ impl Agent {
                 memory.every = reply.interval.duration();
                 memory.reported = (!reply.unknown).then_some(number);
             }
-            self.fleet.counts().reports += usize::from(!is_known);
             self.set_served(!reply.unknown);
             has_response.send_replace(true);
             tokio::select! {

@@ -25,8 +25,6 @@ pub(super) struct FleetCounts {
     pub(super) served: usize,
     /// The replicas that the agents know of.
     pub(super) replicas: usize,
-    /// The full reports that a leader has taken.
-    pub(super) reports: usize,
     pub(super) samples: usize,
     /// The bytes of node configs and endpoints received.
     pub(super) bytes: usize,
@@ -41,7 +39,6 @@ impl FleetCounts {
         Self {
             served: self.served + other.served,
             replicas: self.replicas + other.replicas,
-            reports: self.reports + other.reports,
             samples: self.samples + other.samples,
             bytes: self.bytes + other.bytes,
             failures: self.failures + other.failures,

@@ -5,7 +5,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::agent_processes::AgentCommand;
-use super::{SETTLE_TIME, ScaleRun, allow_connections, apply, spec};
+use super::{PLACE, SETTLE_TIME, ScaleRun, allow_connections, apply, spec};
+use crate::dev_cluster::binary;
 use crate::machine::Machine;
 use crate::{Common, Failure, kubernetes_scheduler};
 
@@ -42,11 +43,11 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
     let declared = spec(nodes, replicas)?;
     let mut reports = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
     for _ in 0..runs {
-        let mut run = ScaleRun::start(common, nodes).await?;
+        let mut run = ScaleRun::start(&binary(common)?, nodes).await?;
         tokio::time::sleep(SETTLE_TIME).await;
         let client = run.servers.client.clone();
         let place = apply(&client, declared.clone());
-        run.phase("place", AgentCommand::Count, place, |counts| counts.replicas == replicas as usize).await?;
+        run.phase(PLACE, AgentCommand::Count, place, |counts| counts.replicas == replicas as usize).await?;
         reports.icefield.extend(run.phases.last().map(|phase| phase.seconds));
         drop(run);
         let pods = as_containers(declared.clone())?.resolve();

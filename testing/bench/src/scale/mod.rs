@@ -2,19 +2,22 @@
 
 mod agent;
 mod agent_processes;
+mod budgets;
+mod chart;
 mod connection;
 mod fleet;
 pub(crate) mod kubernetes;
 pub(crate) mod observe;
 mod servers;
 
-use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use icefield_api::operations::GetService;
-use icefield_api::{ApplyRequest, EventKind, RolloutState};
+use futures_util::stream::{StreamExt as _, TryStreamExt as _, iter};
+use icefield_api::operations::{GetService, ListNodeReplicas};
+use icefield_api::{ApplyRequest, EventKind, ReplicaState, RolloutState};
 use icefield_client::{Client, ClientError};
-use icefield_spec::Spec;
+use icefield_spec::{Name, Spec};
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use serde::Serialize;
 use serde_json::json;
@@ -23,41 +26,65 @@ use tokio::task::JoinSet;
 use self::agent_processes::{AgentCommand, AgentProcesses};
 use self::fleet::FleetCounts;
 use self::servers::SecureGroup;
+use crate::dev_cluster::binary;
 use crate::machine::Machine;
 use crate::server_group::resident_kib;
 use crate::{Common, Failure};
 
-/// The size of the fleet, and the length of the measurement.
-#[derive(Debug, Clone, Copy, clap::Args)]
+/// The fleets, the builds, and the length of the measurement.
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ScaleArguments {
-    /// Number of agents
-    #[arg(long, default_value_t = 50_000)]
-    nodes: u32,
-    /// Number of replicas; each service has 500 of them, or one for each node if those are fewer
-    #[arg(long, default_value_t = 1_000_000)]
-    replicas: u32,
+    /// Numbers of agents; one run for each
+    #[arg(long, value_delimiter = ',', default_value = "50000", value_parser = clap::value_parser!(u32).range(1..))]
+    nodes: Vec<u32>,
+    /// Replicas per node; each service has 500 replicas, or one for each node if those are fewer
+    #[arg(long, default_value_t = 20)]
+    per_node: u32,
     /// Time to measure the servers once nothing changes any more, in seconds
     #[arg(long, default_value_t = 120)]
     seconds: u64,
+    /// Another icefield binary to compare with; it runs first at each size
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
+    /// The largest number of agents that the baseline runs with
+    #[arg(long, default_value_t = 20_000, requires = "baseline")]
+    baseline_max_nodes: u32,
+    /// Plot cost against fleet size into this file
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
     /// Be one of the processes with the agents
     #[arg(long, hide = true)]
     as_agents: bool,
 }
 
-/// The results for three servers with a large fleet.
+/// The results for three servers with large fleets.
 #[derive(Debug, Serialize)]
 pub(crate) struct Scale {
     name: &'static str,
     measures: &'static str,
+    fleets: Vec<FleetResult>,
+    baseline: Vec<FleetResult>,
+    /// The budgets that were missed.
+    missed: Vec<String>,
+    met: bool,
+    machine: Machine,
+}
+
+/// The results of one build with one fleet.
+#[derive(Debug, Serialize)]
+struct FleetResult {
     agents: u32,
     replicas: u32,
     /// The phases, in their order.
     phases: Vec<Phase>,
     rest: SteadyLoad,
-    /// The goals that were not reached.
-    missed: Vec<String>,
-    met: bool,
-    machine: Machine,
+}
+
+impl FleetResult {
+    /// Returns the duration of a phase, in seconds.
+    fn seconds(&self, phase: &str) -> f64 {
+        self.phases.iter().filter(|one| one.name == phase).map(|one| one.seconds).sum()
+    }
 }
 
 /// One step of the run.
@@ -84,12 +111,17 @@ struct SteadyLoad {
     resident_mib: Vec<u64>,
 }
 
-/// The goal for each phase, in seconds.
-const GOAL: f64 = 60.0;
+const PLACE: &str = "place";
+const ROLL_OUT: &str = "roll out";
+const NEW_LEADER: &str = "new leader";
+const CHANGE_AFTER_ELECTION: &str = "change after an election";
+
 /// The timeout for each phase.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The number of services or nodes that are polled concurrently.
+const CONCURRENCY: usize = 16;
 /// The length of a clock tick in milliseconds, the unit of CPU times in `/proc`. It is 10 on all usual
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
@@ -104,47 +136,73 @@ struct ScaleRun {
 }
 
 /// Measures; `None` in a process of agents.
-pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Result<Option<Scale>, Failure> {
-    let ScaleArguments { nodes, replicas, seconds, as_agents } = arguments;
+pub(crate) async fn measure(common: &Common, arguments: &ScaleArguments) -> Result<Option<Scale>, Failure> {
     allow_connections()?;
-    if as_agents {
+    if arguments.as_agents {
         return agent_processes::serve().await.map(|()| None);
     }
-    let mut run = ScaleRun::start(common, nodes).await?;
-    let client = run.servers.client.clone().retry_for(WAIT_TIMEOUT);
-    let apply = async |spec| apply(&client, spec).await;
-    let all = nodes as usize;
-    let placed = replicas as usize;
-    let nothing = async || Ok(());
-    let declared = spec(nodes, replicas)?;
-    run.phase("place", AgentCommand::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
-    run.phase("roll out", AgentCommand::Count, until_healthy(&client, &declared), |_| true).await?;
-    tokio::time::sleep(SETTLE_TIME).await;
-    let mut pids = run.servers.pids();
-    let (leader, _) = run.servers.leader().await?;
-    pids.swap(0, leader);
-    let rest = steady(&pids, Duration::from_secs(seconds)).await?;
-    progress(&rest);
-    run.phase("reconnect", AgentCommand::Cut, nothing(), |counts| counts.served == all).await?;
-    let everywhere = apply(with_daemon(declared)?);
-    run.phase("touch every node", AgentCommand::Count, everywhere, |counts| counts.replicas == placed + all).await?;
-    tokio::time::sleep(SETTLE_TIME).await;
-    let leader = run.servers.pids()[run.servers.leader().await?.0];
-    let heard = run.agent_processes.order(AgentCommand::Count).await?.reports + all;
-    let is_heard = |counts: &FleetCounts| counts.reports >= heard && counts.served == all;
-    run.phase("new leader", AgentCommand::Count, stall(leader), is_heard).await?;
-    let missed = missed(&run.phases, &rest);
+    let binary = binary(common)?;
+    let mut fleets = Vec::new();
+    let mut baseline = Vec::new();
+    for &nodes in &arguments.nodes {
+        if let Some(other) = arguments.baseline.as_deref().filter(|_| nodes <= arguments.baseline_max_nodes) {
+            baseline.push(measure_fleet(other, nodes, arguments).await?);
+        }
+        fleets.push(measure_fleet(&binary, nodes, arguments).await?);
+    }
+    if let Some(path) = &arguments.svg {
+        std::fs::write(path, chart::draw(&fleets, &baseline)?)?;
+    }
+    let missed = budgets::missed(&fleets, &baseline);
     Ok(Some(Scale {
         name: "scale",
         measures: "simulated agents with the real protocol over TLS, and three servers, all on this machine",
-        agents: nodes,
-        replicas,
-        phases: run.phases,
-        rest,
+        fleets,
+        baseline,
         met: missed.is_empty(),
         missed,
         machine: Machine::this(),
     }))
+}
+
+async fn measure_fleet(binary: &Path, nodes: u32, arguments: &ScaleArguments) -> Result<FleetResult, Failure> {
+    let replicas = nodes.checked_mul(arguments.per_node).ok_or("too many replicas")?;
+    let mut run = ScaleRun::start(binary, nodes).await?;
+    let client = run.servers.client.clone().retry_for(WAIT_TIMEOUT);
+    let apply = async |spec| apply(&client, spec).await;
+    let all = nodes as usize;
+    let placed = replicas as usize;
+    let declared = spec(nodes, replicas)?;
+    run.phase(PLACE, AgentCommand::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
+    run.phase(ROLL_OUT, AgentCommand::Count, until_healthy(&client, &declared), |_| true).await?;
+
+    let leader = run.settled_leader().await?;
+    let mut pids = run.servers.pids();
+    pids.sort_by_key(|pid| *pid != leader);
+    let rest = steady(&pids, Duration::from_secs(arguments.seconds)).await?;
+    progress(&rest);
+
+    run.phase("reconnect", AgentCommand::Cut, async { Ok(()) }, |counts| counts.served == all).await?;
+    let declared = with_daemon(declared)?;
+    let everywhere = apply(declared.clone());
+    run.phase("touch every node", AgentCommand::Count, everywhere, |counts| counts.replicas == placed + all).await?;
+
+    let leader = run.settled_leader().await?;
+    let recover = async {
+        stall(leader).await?;
+        until_known(&client, nodes).await
+    };
+    run.phase(NEW_LEADER, AgentCommand::Count, recover, |counts| counts.served == all).await?;
+
+    let leader = run.settled_leader().await?;
+    let change = async {
+        stall(leader).await?;
+        apply(with_one_more(declared)?).await
+    };
+    run.phase(CHANGE_AFTER_ELECTION, AgentCommand::Count, change, |counts| counts.replicas > placed + all).await?;
+    let recovered = until_known(&client, nodes);
+    run.phase("recover", AgentCommand::Count, recovered, |counts| counts.served == all).await?;
+    Ok(FleetResult { agents: nodes, replicas, phases: run.phases, rest })
 }
 
 async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
@@ -153,8 +211,8 @@ async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
 
 impl ScaleRun {
     /// Starts the servers, and registers `nodes` agents as the first phase.
-    async fn start(common: &Common, nodes: u32) -> Result<Self, Failure> {
-        let servers = SecureGroup::start(common).await?;
+    async fn start(binary: &Path, nodes: u32) -> Result<Self, Failure> {
+        let servers = SecureGroup::start(binary).await?;
         apply(&servers.client.clone().retry_for(WAIT_TIMEOUT), spec(nodes, 0)?).await?;
         let agent_processes = AgentProcesses::join(&servers, nodes).await?;
         let mut run = Self { servers, agent_processes, phases: Vec::new(), last_event: None };
@@ -207,6 +265,12 @@ impl ScaleRun {
         Ok(())
     }
 
+    /// Waits for the servers to settle, and returns the PID of the leader.
+    async fn settled_leader(&self) -> Result<u32, Failure> {
+        tokio::time::sleep(SETTLE_TIME).await;
+        Ok(self.servers.pids()[self.servers.leader().await?.0])
+    }
+
     /// Counts the nodes that were lost since the last call, as far as the last thousand events tell.
     async fn newly_lost(&mut self, retry_for: Duration) -> Result<usize, Failure> {
         let client = self.servers.client.clone().retry_for(retry_for);
@@ -220,20 +284,6 @@ impl ScaleRun {
 fn progress(result: &impl Serialize) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stderr(), "{}", json!(result));
-}
-
-fn missed(phases: &[Phase], rest: &SteadyLoad) -> Vec<String> {
-    let mut goals = BTreeMap::from([
-        ("the leader takes half a core".to_owned(), rest.cpu_percent[0] <= 50.0),
-        ("the leader takes 2 GiB".to_owned(), rest.resident_mib[0] <= 2_048),
-        ("followers take a quarter core".to_owned(), rest.cpu_percent[1..].iter().all(|percent| *percent <= 25.0)),
-    ]);
-    for Phase { name, seconds, elections, nodes_lost, .. } in phases {
-        goals.insert(format!("{name}: in {GOAL} s"), *seconds <= GOAL || *name == "roll out");
-        goals
-            .insert(format!("{name}: nothing is lost"), *nodes_lost == 0 && (*elections == 0 || *name == "new leader"));
-    }
-    goals.into_iter().filter(|(_, is_met)| !is_met).map(|(goal, _)| goal).collect()
 }
 
 /// Pauses the leader until another is elected. It is not killed, because two servers cannot open enough files for all agents.
@@ -296,10 +346,33 @@ fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
     Ok(spec)
 }
 
+/// Adds a service with a single replica.
+fn with_one_more(mut spec: Spec) -> Result<Spec, Failure> {
+    let unit = json!({ "run": { "kind": "exec", "command": ["sleep", "3000"] }, "cpu": "100m", "memory": "128MiB" });
+    spec.services.insert("one-more".parse()?, serde_json::from_value(json!({ "replicas": 1, "unit": unit }))?);
+    Ok(spec)
+}
+
+/// Waits until the leader shows all replicas of 500 evenly spaced nodes as healthy. Asking for all would be a load of its own.
+async fn until_known(client: &Client, nodes: u32) -> Result<(), Failure> {
+    let began = Instant::now();
+    let is_known = async |number: u32| {
+        let node = Name::new(&format!("n-{number}"))?;
+        while began.elapsed() < WAIT_TIMEOUT {
+            let replicas = client.call(ListNodeReplicas, [&node], &()).await?.replicas;
+            if replicas.iter().all(|(_, replica)| replica.state == ReplicaState::Healthy) {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        Err::<(), Failure>(format!("the leader did not learn the status of {node} in time").into())
+    };
+    let sample = (1..=nodes).step_by(nodes.div_ceil(500) as usize);
+    iter(sample).map(is_known).buffer_unordered(CONCURRENCY).try_collect().await
+}
+
 /// Waits until the rollouts of all services are over.
 async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
-    /// The number of services that are polled concurrently.
-    const CONCURRENCY: usize = 16;
     let began = Instant::now();
     let mut services = spec.services.keys().cloned();
     let mut waits = JoinSet::new();

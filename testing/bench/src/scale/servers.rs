@@ -1,3 +1,4 @@
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -7,11 +8,10 @@ use icefield_pki::{JoinToken, UserToken, joining_config};
 use icefield_spec::Millis;
 use tempfile::TempDir;
 
-use crate::dev_cluster::binary;
 use crate::processes::Processes;
 use crate::secured::token;
 use crate::server_group::reserve_addresses;
-use crate::{Common, Failure};
+use crate::Failure;
 
 /// Three servers with TLS, set up as an operator would. They are killed when this value is dropped.
 pub(super) struct SecureGroup {
@@ -25,12 +25,11 @@ pub(super) struct SecureGroup {
 
 impl SecureGroup {
     /// Starts the servers, and waits until all are voters.
-    pub(super) async fn start(common: &Common) -> Result<Self, Failure> {
-        let binary = binary(common)?;
+    pub(super) async fn start(binary: &Path) -> Result<Self, Failure> {
         let home = tempfile::tempdir()?;
         let addresses = reserve_addresses(3)?;
         let server = |at: usize| {
-            let mut command = Command::new(&binary);
+            let mut command = Command::new(binary);
             command.args(["server", "--name", &format!("s{at}"), "--listen", &addresses[at], "--data"]);
             command
                 .arg(home.path().join(format!("s{at}")))
