@@ -216,7 +216,7 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
     let mut placement = Placement::default();
     for (replica, node) in plane.admin.list(BOUND_PODS).iter().filter_map(binding) {
         let revision = spec.services[&replica.service].revision();
-        placement.insert(replica, Assignment { node, revision, ports: BTreeMap::new() });
+        placement.insert(replica, Assignment { node, revision, ports: Default::default() });
     }
     // The checker expects a reason for each replica without a node.
     let reasons =

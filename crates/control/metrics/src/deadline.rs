@@ -1,9 +1,11 @@
 //! Deadlines across two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the latency is uncertain by
 //! the sum of both errors. There are three outcomes: met, missed, and indeterminate.
 
-use icefield_api::{ServiceSample, ServiceStatus, Status};
+use icefield_api::ServiceSample;
 use icefield_openmetrics::summary::within;
-use icefield_spec::{Millis, Timestamp};
+use icefield_spec::{Millis, ServiceName, Timestamp};
+
+use crate::recorder::ClusterSnapshot;
 
 /// Returns the names of two history columns: messages that certainly met the latency deadline, and messages that may have, given clock
 /// error.
@@ -12,10 +14,10 @@ pub(crate) fn columns(deadline: Millis) -> [String; 2] {
 }
 
 /// Returns the clock error bound of a service's nodes since `since`, in seconds; `None` if it is unbounded.
-pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Timestamp) -> Option<f64> {
-    let errors = service.replicas.iter().filter_map(|replica| replica.node.as_ref()).map(|name| {
-        let node = status.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?;
-        status.nodes[node].clock.as_ref()?.error_at(since)
+pub(crate) fn clock_error(cluster: &ClusterSnapshot<'_>, service: &ServiceName, since: Timestamp) -> Option<f64> {
+    let errors = cluster.placement.service(service.as_str()).map(|(_, assignment)| {
+        let node = cluster.nodes.binary_search_by(|node| node.name.cmp(&assignment.node)).ok()?;
+        cluster.nodes[node].clock.as_ref()?.error_at(since)
     });
     Some(errors.collect::<Option<Vec<_>>>()?.into_iter().max()?.duration().as_secs_f64())
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{Line, NodeSample, NodeState, RoundTrips, ServiceSample, ServiceStatus, Status};
+use icefield_api::{Line, NodeSample, NodeState, NodeStatus, RoundTrips, ServiceSample, ServiceStatus};
 use icefield_openmetrics::exposition::is_down;
 use icefield_openmetrics::summary::{add_sample, is_plausible, quantile, within};
-use icefield_placement::ReplicaId;
+use icefield_placement::{Placement, ReplicaId};
 use icefield_spec::{
     Flow, Millis, Name, ReplicaIndex, RoutedRequests, Service, ServiceIndex, ServiceName, Spec, Timestamp,
 };
@@ -94,6 +94,19 @@ impl Frame {
     }
 }
 
+/// The cluster at the end of a sampling interval.
+#[derive(Debug)]
+pub struct ClusterSnapshot<'a> {
+    /// The applied spec.
+    pub spec: &'a Spec,
+    /// The node of each replica.
+    pub placement: &'a Placement,
+    /// The status of the services; their `replicas` are not read.
+    pub services: Vec<&'a ServiceStatus>,
+    /// The status of the nodes, sorted by name.
+    pub nodes: &'a [NodeStatus],
+}
+
 /// Accumulates node samples during the current sampling interval.
 #[derive(Debug, Default)]
 pub struct Recorder {
@@ -105,11 +118,20 @@ pub struct Recorder {
 
 #[derive(Debug, Default)]
 struct ServiceSamples {
-    /// The CPU (cores) and memory (bytes) usage of each replica.
-    replicas: BTreeMap<ReplicaIndex, (Option<f32>, f32)>,
+    replicas: BTreeMap<ReplicaIndex, ReplicaSample>,
     own: Option<ServiceSample>,
     /// The latest startup duration of each replica, in seconds.
     starts: BTreeMap<ReplicaIndex, f32>,
+}
+
+#[derive(Debug)]
+struct ReplicaSample {
+    /// CPU usage, in cores.
+    cpu: Option<f32>,
+    /// Memory usage, in bytes.
+    memory: f32,
+    /// The jitter of its node's round-trip times, in seconds.
+    jitter: Option<f32>,
 }
 
 type Row = Vec<(String, f32)>;
@@ -139,7 +161,8 @@ impl Recorder {
             let cpu = cpu.filter(is_measured);
             load.cpu += cpu.unwrap_or(0.0);
             load.memory += memory as f32;
-            self.services.entry(replica.service).or_default().replicas.insert(replica.index, (cpu, memory as f32));
+            let used = ReplicaSample { cpu, memory: memory as f32, jitter: path.map(|path| path.jitter) };
+            self.services.entry(replica.service).or_default().replicas.insert(replica.index, used);
         }
         for (replica, took) in starts.into_iter().filter(|(replica, _)| is_own(replica)) {
             self.services
@@ -165,16 +188,17 @@ impl Recorder {
     }
 
     /// Closes the sampling interval, and returns its aggregated metrics.
-    pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
+    pub fn close(mut self, time: Interval, cluster: &ClusterSnapshot<'_>) -> Frame {
+        let ClusterSnapshot { spec, services, nodes, .. } = cluster;
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
         let mut problems = BTreeMap::new();
-        let mut room = MAX_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
+        let mut room = MAX_VALUES.saturating_sub(5 * nodes.len() + 9 * services.len());
         let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
         let mut index = None;
-        for service in &status.services {
+        for service in services {
             let Some(declared) = spec.services.get(&service.name) else { continue };
             let tally = self.services.remove(&service.name).unwrap_or_default();
-            let mut own = self.service_row(time, service, &tally);
+            let mut own = service_row(time, service, &tally);
             if let Some(RoutedRequests { requests, errors }) = self.routed.get(&service.name).copied() {
                 own.extend(row([(ROUTED_REQUESTS, Some(requests as f32)), (ROUTED_ERRORS, Some(errors as f32))]));
             }
@@ -183,10 +207,9 @@ impl Recorder {
                 if let Some((limit, sender)) = declared.deadline.zip(declared.deadline_from.clone()) {
                     let index = index.get_or_insert_with(|| ServiceIndex::of(spec.services.keys()));
                     let sender = index.find(&sender.into(), service.name.namespace()).ok();
-                    let sender = status.services.iter().find(|other| Some(&other.name) == sender);
                     let error =
-                        |own| deadline::clock_error(status, own, Timestamp::from_millis(u64::from(time.0) * 1_000));
-                    let error = sender.and_then(error).zip(error(service)).map(|(there, here)| there + here);
+                        |own| deadline::clock_error(cluster, own, Timestamp::from_millis(u64::from(time.0) * 1_000));
+                    let error = sender.and_then(error).zip(error(&service.name)).map(|(there, here)| there + here);
                     let responses = deadline::evaluate(&sample, limit, error).map(|count| count as f32);
                     own.extend(deadline::columns(limit).into_iter().zip(responses));
                 }
@@ -198,7 +221,7 @@ impl Recorder {
             rows.insert(Subject::Service(&service.name).key(), own);
             let is_kept = fits(2 * tally.replicas.len());
             if is_kept {
-                for (index, (cpu, memory)) in tally.replicas {
+                for (index, ReplicaSample { cpu, memory, .. }) in tally.replicas {
                     let values = row([(&format!("{index}_cpu"), cpu), (&format!("{index}_memory"), Some(memory))]);
                     rows.entry(Subject::Replica(&service.name, index).key()).or_default().extend(values);
                 }
@@ -215,14 +238,14 @@ impl Recorder {
             ];
             rows.insert(Subject::Node(node).key(), row(values));
         }
-        let cluster = [
+        let totals = [
             ("cpu", sum(self.nodes.values().map(|load| load.cpu))),
             ("memory", sum(self.nodes.values().map(|load| load.memory))),
-            ("healthy", sum(status.services.iter().map(|service| service.healthy as f32))),
-            ("desired", sum(status.services.iter().map(|service| service.desired as f32))),
-            ("nodes", Some(status.nodes.iter().filter(|node| node.state == NodeState::Ready).count() as f32)),
+            ("healthy", sum(services.iter().map(|service| service.healthy as f32))),
+            ("desired", sum(services.iter().map(|service| service.desired as f32))),
+            ("nodes", Some(nodes.iter().filter(|node| node.state == NodeState::Ready).count() as f32)),
         ];
-        rows.insert(Subject::Cluster.key(), row(cluster));
+        rows.insert(Subject::Cluster.key(), row(totals));
         let rows = rows.into_iter().map(|(subject, row)| (subject, Points::one(time, row))).collect();
         Frame {
             rows,
@@ -232,23 +255,22 @@ impl Recorder {
             traffic: self.traffic.into_values().flatten().collect(),
         }
     }
+}
 
-    fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &ServiceSamples) -> Row {
-        let nodes = service.replicas.iter().filter_map(|replica| self.nodes.get(replica.node.as_ref()?));
-        let jitters: Vec<f32> = nodes.filter_map(|load| Some(load.path?.jitter)).collect();
-        row([
-            ("cpu", sum(tally.replicas.values().filter_map(|(cpu, _)| *cpu))),
-            ("memory", sum(tally.replicas.values().map(|(_, memory)| *memory))),
-            ("memory_max", tally.replicas.values().map(|(_, memory)| *memory).reduce(f32::max)),
-            ("healthy", Some(service.healthy as f32)),
-            ("desired", Some(service.desired as f32)),
-            ("down_total", (service.desired > 0).then_some(if is_down(service) { seconds as f32 } else { 0.0 })),
-            ("jitter", sum(jitters.iter().copied()).map(|sum| sum / jitters.len() as f32)),
-            ("starts_total", sum(tally.starts.values().map(|_| 1.0))),
-            ("start_seconds_total", sum(tally.starts.values().copied())),
-            ("start_seconds_max", tally.starts.values().copied().reduce(f32::max)),
-        ])
-    }
+fn service_row((_, seconds): Interval, service: &ServiceStatus, tally: &ServiceSamples) -> Row {
+    let jitters: Vec<f32> = tally.replicas.values().filter_map(|replica| replica.jitter).collect();
+    row([
+        ("cpu", sum(tally.replicas.values().filter_map(|replica| replica.cpu))),
+        ("memory", sum(tally.replicas.values().map(|replica| replica.memory))),
+        ("memory_max", tally.replicas.values().map(|replica| replica.memory).reduce(f32::max)),
+        ("healthy", Some(service.healthy as f32)),
+        ("desired", Some(service.desired as f32)),
+        ("down_total", (service.desired > 0).then_some(if is_down(service) { seconds as f32 } else { 0.0 })),
+        ("jitter", sum(jitters.iter().copied()).map(|sum| sum / jitters.len() as f32)),
+        ("starts_total", sum(tally.starts.values().map(|_| 1.0))),
+        ("start_seconds_total", sum(tally.starts.values().copied())),
+        ("start_seconds_max", tally.starts.values().copied().reduce(f32::max)),
+    ])
 }
 
 fn request_row(declared: &Service, sample: &ServiceSample) -> Row {

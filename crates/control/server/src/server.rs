@@ -239,6 +239,7 @@ impl Server {
             compute_limit: ComputeLimit::new(),
             report_limit: ComputeLimit::new(),
             monitoring: Monitoring::new(&data, &extras.authorities),
+            overview: Default::default(),
             live: Default::default(),
             logins: Default::default(),
             discovery: Default::default(),

@@ -61,7 +61,7 @@ pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
 pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
-pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
+pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse, RetainedReport};
 pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
 pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerHealth, ServerMove, Servers};
 pub use icefield_plan::{InvalidVolumeOwner, VolumeOwner};

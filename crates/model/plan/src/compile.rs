@@ -84,7 +84,7 @@ pub fn node_config<'a>(
         let wiring = PlannedReplica {
             revision: assignment.revision,
             ip: None,
-            ports: assignment.ports.clone(),
+            ports: BTreeMap::clone(&assignment.ports),
             volumes: BTreeMap::new(),
             restart: 0,
             uses,

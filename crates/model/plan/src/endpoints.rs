@@ -42,7 +42,7 @@ pub fn endpoints(service: &str, placement: &Placement, address: &dyn Fn(&Name) -
         index,
         node: assignment.node.clone(),
         address: address(&assignment.node),
-        ports: assignment.ports.clone(),
+        ports: BTreeMap::clone(&assignment.ports),
         protocols: BTreeMap::new(),
         zone: None,
         weight: None,

@@ -40,7 +40,7 @@ fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N
 
 fn assignment(spec: &Spec, service: &str, node: &str, port: Option<u16>) -> Assignment {
     let ports = port.map(|port| (name("http"), port)).into_iter().collect();
-    Assignment { node: name(node), revision: spec.services[service].revision(), ports }
+    Assignment { node: name(node), revision: spec.services[service].revision(), ports: std::sync::Arc::new(ports) }
 }
 
 /// Compiles all node configs from `(service, index, node, port)`.
@@ -220,7 +220,7 @@ proptest! {
                 let assignment = placement.get(replica).expect("only placed replicas are planned");
                 prop_assert_eq!(&assignment.node, &plan.node);
                 prop_assert_eq!(assignment.revision, planned.revision);
-                prop_assert_eq!(&assignment.ports, &planned.ports);
+                prop_assert_eq!(&*assignment.ports, &planned.ports);
                 seen += 1;
             }
             let wanted: BTreeSet<_> = plan.replicas.values().map(|replica| replica.revision).collect();

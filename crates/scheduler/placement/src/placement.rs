@@ -14,9 +14,9 @@ pub struct Assignment {
     pub node: Name,
     /// The replica's service revision.
     pub revision: Revision,
-    /// The replica's ports by name, both fixed and dynamic.
+    /// The replica's ports by name, both fixed and dynamic. Replicas on different nodes mostly have the same, and can share the map.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub ports: BTreeMap<Name, u16>,
+    pub ports: Arc<BTreeMap<Name, u16>>,
 }
 
 /// The assignments of all placed replicas, by service and then by index.
@@ -24,7 +24,7 @@ pub struct Assignment {
 #[serde(transparent)]
 pub struct Placement {
     // Copy-on-write: clones share the services that have not changed.
-    services: BTreeMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Assignment>>>,
+    services: Arc<BTreeMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Assignment>>>>,
 }
 
 impl Placement {
@@ -40,15 +40,18 @@ impl Placement {
 
     /// Sets the assignment of `replica` and returns its previous one.
     pub fn insert(&mut self, replica: ReplicaId, assignment: Assignment) -> Option<Assignment> {
-        Arc::make_mut(self.services.entry(replica.service).or_default()).insert(replica.index, assignment)
+        let services = Arc::make_mut(&mut self.services);
+        Arc::make_mut(services.entry(replica.service).or_default()).insert(replica.index, assignment)
     }
 
     /// Removes `replica` and returns its previous assignment.
     pub fn remove(&mut self, replica: &ReplicaId) -> Option<Assignment> {
-        let indexes = Arc::make_mut(self.services.get_mut(&replica.service)?);
+        self.get(replica)?;
+        let services = Arc::make_mut(&mut self.services);
+        let indexes = Arc::make_mut(services.get_mut(&replica.service)?);
         let removed = indexes.remove(&replica.index);
         if indexes.is_empty() {
-            self.services.remove(&replica.service);
+            services.remove(&replica.service);
         }
         removed
     }

@@ -8,10 +8,10 @@ use icefield_pki::{JoinToken, UserToken, joining_config};
 use icefield_spec::Millis;
 use tempfile::TempDir;
 
+use crate::Failure;
 use crate::processes::Processes;
 use crate::secured::token;
 use crate::server_group::reserve_addresses;
-use crate::Failure;
 
 /// Three servers with TLS, set up as an operator would. They are killed when this value is dropped.
 pub(super) struct SecureGroup {

@@ -205,7 +205,7 @@ mod tests {
         let web: icefield_spec::ServiceName = "web".parse().unwrap();
         let revision = spec.services["web"].revision();
         let place = |at: usize| {
-            let to = Assignment { node: node_name(at), revision, ports: BTreeMap::new() };
+            let to = Assignment { node: node_name(at), revision, ports: Default::default() };
             (ReplicaId::new(web.clone(), ReplicaIndex::new(at as u32)), to)
         };
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };

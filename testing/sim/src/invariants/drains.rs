@@ -58,7 +58,6 @@ fn min_available(service: &Service) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use icefield_api::NodeAction;
@@ -81,7 +80,7 @@ mod tests {
                 let seen = fleet.state.version;
                 fleet.done(Command::Place { at: Timestamp::EPOCH, seen, changes });
             };
-            let to = |node| Assignment { node: node_name(node), revision, ports: BTreeMap::new() };
+            let to = |node| Assignment { node: node_name(node), revision, ports: Default::default() };
             let place = |at: usize| {
                 let kind = ChangeKind::Place { to: to(at) };
                 Change {

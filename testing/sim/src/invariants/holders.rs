@@ -13,7 +13,7 @@ pub(crate) fn check(running: &[(Name, ReplicaId)], state: &State) -> Result<(), 
     let mut holders: BTreeMap<&ReplicaId, &Name> = BTreeMap::new();
     for (node, replica) in running {
         let Some(other) = holders.insert(replica, node) else { continue };
-        let reason = state.placed.decision(replica).map_or("", |decision| decision.reason.as_str());
+        let reason = state.placed.decision(replica).map_or("", |decision| &*decision.reason);
         return Err(format!("{replica} runs on {other} and on {node} ({reason})"));
     }
     Ok(())

@@ -31,8 +31,6 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use icefield_cluster::Command;
     use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
     use icefield_spec::{ServiceName, Timestamp};
@@ -46,7 +44,7 @@ mod tests {
         let mut fleet = Fleet::of(3);
         let web: ServiceName = "web".parse().unwrap();
         let revision = fleet.state.spec.as_ref().unwrap().services["web"].revision();
-        let to = Assignment { node: node_name(0), revision, ports: BTreeMap::new() };
+        let to = Assignment { node: node_name(0), revision, ports: Default::default() };
         let replica = ReplicaId::new(web.clone(), ReplicaIndex::new(0));
         let kind = ChangeKind::Place { to };
         let change = Change { replica, kind, reason: String::new() };

@@ -111,7 +111,7 @@ mod tests {
         for (service, index, node) in replicas {
             let service: ServiceName = service.parse().unwrap();
             let revision = spec.services[&service].revision();
-            let to = Assignment { node: node_name(*node), revision, ports: BTreeMap::new() };
+            let to = Assignment { node: node_name(*node), revision, ports: Default::default() };
             let change = Change {
                 replica: ReplicaId::new(service, ReplicaIndex::new(*index)),
                 kind: ChangeKind::Place { to },

@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(state.spec.as_deref(), Some(&spec), "the versions are as the servers fill them in");
         let service: ServiceName = "api".parse().unwrap();
         let to =
-            Assignment { node: node_name(0), revision: spec.services[&service].revision(), ports: BTreeMap::new() };
+            Assignment { node: node_name(0), revision: spec.services[&service].revision(), ports: Default::default() };
         let replica = ReplicaId::new(service, ReplicaIndex::new(0));
         let change = Change { replica, kind: ChangeKind::Place { to }, reason: String::new() };
         let seen = state.version;

@@ -1,4 +1,5 @@
-//! The leader's observations of the nodes. They are held in memory only: a new leader starts with none.
+//! The leader's observations of the nodes. They are held in memory only: a new leader starts with none. In a large fleet, the
+//! other servers then hand over the reports that they have relayed.
 
 mod advertised_address;
 #[cfg(test)]
@@ -28,7 +29,7 @@ pub use advertised_address::{AddressRejection, check_advertised_address};
 pub use expected_loads::ExpectedLoads;
 pub(crate) use foreign_ports::ForeignPorts;
 pub(crate) use health::Health;
-pub(crate) use node_observation::NodeObservation;
+pub(crate) use node_observation::{NodeObservation, shows_alike};
 pub(crate) use observations::is_healthy;
 pub use observations::{CheckOutcome, FindingSource, Observations};
 pub(crate) use reconnect_rate::ReconnectRate;

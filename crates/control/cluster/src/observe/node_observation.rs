@@ -19,6 +19,8 @@ pub(crate) struct NodeObservation {
     pub(crate) last_seen_at: Timestamp,
     /// The time of the agent's last full report.
     pub(crate) reported_at: Timestamp,
+    /// The position of that report among those of all nodes, from 1.
+    pub(super) serial: u64,
     /// This server's total stall time until `at`; see [`super::Observations`].
     pub(super) stalled_for: Millis,
     /// The longest recent gap between the node's heartbeats.
@@ -88,12 +90,19 @@ pub(crate) struct NodeObservation {
 impl NodeObservation {
     /// Creates an observation from a `heartbeat` that arrived at `at`, when this server's total stall time was `stalled_for`. `before` is
     /// the previous observation.
-    pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, stalled_for: Millis, before: Option<&Self>) -> Self {
+    pub(super) fn new(
+        heartbeat: Heartbeat,
+        serial: u64,
+        at: Timestamp,
+        stalled_for: Millis,
+        before: Option<&Self>,
+    ) -> Self {
         let predecessors = Predecessors::of(&heartbeat, before);
         let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
         let mut observed = Self {
             last_seen_at: at,
             reported_at: at,
+            serial,
             stalled_for,
             recent_gap: RecentGap::default(),
             lease_expiry: before.map_or(Timestamp::EPOCH, |before| before.lease_expiry),
@@ -192,17 +201,21 @@ impl NodeObservation {
             && self.inventory == other.inventory
             && ClockReport::are_equivalent(self.clock.as_deref(), other.clock.as_deref())
             && self.replicas.len() == other.replicas.len()
-            && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| {
-                a.replica == b.replica
-                    && a.revision == b.revision
-                    && a.state == b.state
-                    && a.pid == b.pid
-                    && a.restarts == b.restarts
-                    && a.crash_loop == b.crash_loop
-                    && a.active == b.active
-                    && a.oversized_volume == b.oversized_volume
-                    && a.load_error == b.load_error
-                    && a.message == b.message
-            })
+            && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| shows_alike(a, b))
     }
+}
+
+/// Returns true if the status would show two reports of replicas alike.
+pub(crate) fn shows_alike(a: &ReplicaReport, b: &ReplicaReport) -> bool {
+    a.replica == b.replica
+        && a.revision == b.revision
+        && a.restart == b.restart
+        && a.state == b.state
+        && a.pid == b.pid
+        && a.restarts == b.restarts
+        && a.crash_loop == b.crash_loop
+        && a.active == b.active
+        && a.oversized_volume == b.oversized_volume
+        && a.load_error == b.load_error
+        && a.message == b.message
 }

@@ -1,5 +1,7 @@
 mod analysis;
 mod findings;
+mod focus;
+mod handover;
 mod heartbeat_age;
 mod relayed_liveness;
 
@@ -13,6 +15,7 @@ use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 use self::analysis::Analysis;
 pub use self::analysis::CheckOutcome;
 pub use self::findings::FindingSource;
+use self::focus::Focus;
 use self::relayed_liveness::Session;
 use super::budget::Budget;
 use super::endpoint_changes::ChangedServices;
@@ -42,6 +45,9 @@ pub struct Observations {
     index: u64,
     inventory_revision: u64,
     pub(super) nodes: BTreeMap<Name, NodeObservation>,
+    /// The nodes in the order of their last reports, by [`NodeObservation::serial`].
+    report_order: BTreeMap<u64, Name>,
+    focus: Focus,
     /// The usual gap between heartbeats in the fleet, as last computed by [`Self::measure_gaps`].
     usual: Millis,
     /// The fleet's heartbeat interval.
@@ -89,6 +95,8 @@ impl Observations {
             index: now.millis(),
             inventory_revision: 0,
             nodes: BTreeMap::new(),
+            report_order: BTreeMap::new(),
+            focus: Focus::default(),
             usual: Millis::default(),
             heartbeat_interval: Millis::default(),
             sessions: BTreeMap::new(),
@@ -139,8 +147,9 @@ impl Observations {
         /// The maximum number of replica changes to examine. The node's rate limit would not allow events for more.
         const MAX_NOTES: usize = 200;
         self.catch_up(node);
+        let serial = self.report_count() + 1;
         let before = self.nodes.get(node);
-        let observed = NodeObservation::new(heartbeat, now, self.stalled_for, before);
+        let observed = NodeObservation::new(heartbeat, serial, now, self.stalled_for, before);
         self.changed.note(node, before, &observed);
         if before.and_then(|before| before.inventory.as_ref()) != observed.inventory.as_ref() {
             self.inventory_revision += 1;
@@ -181,11 +190,24 @@ impl Observations {
                 self.events.push((EventKind::Node, subject, message));
             }
         }
-        self.nodes.insert(node.clone(), observed);
+        if let Some(before) = self.nodes.insert(node.clone(), observed) {
+            self.report_order.remove(&before.serial);
+        }
+        self.report_order.insert(serial, node.clone());
         // The index also wakes the reconcile loop, for which held requests wait.
         if visible || has_other_demand {
             self.bump_index(now);
         }
+    }
+
+    /// Returns the number of full reports since the election.
+    pub(crate) fn report_count(&self) -> u64 {
+        self.report_order.last_key_value().map_or(0, |(serial, _)| *serial)
+    }
+
+    /// Returns the nodes that have sent a full report since [`Self::report_count`] was `count`, each once.
+    pub(crate) fn reported_since(&self, count: u64) -> impl Iterator<Item = &Name> {
+        self.report_order.range(count + 1..).map(|(_, node)| node)
     }
 
     /// Returns true if a node's record may change again because of its reports; see [`Budget`].
@@ -285,7 +307,7 @@ impl Observations {
 
     /// Pairs each node with its latest observation. `nodes` must be sorted by name, which allows a merge join instead of thousands of
     /// lookups.
-    pub(crate) fn with_observation<'nodes, R>(
+    fn with_observation<'nodes, R>(
         &self,
         nodes: impl Iterator<Item = (&'nodes Name, R)>,
     ) -> impl Iterator<Item = (&'nodes Name, R, Option<&NodeObservation>)> {

@@ -1,6 +1,7 @@
 //! Delays the reuse of dynamic ports. The last process may still drain on a released port, and clients may still have its endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Port, Timestamp};
@@ -30,7 +31,7 @@ impl ReleasedPorts {
     pub(crate) fn record(&mut self, state: &State, changes: &[Change], at: Timestamp) {
         for change in changes {
             let Some(before) = state.placed.get(&change.replica) else { continue };
-            for (name, port) in &before.ports {
+            for (name, port) in before.ports.iter() {
                 if !target(change).is_some_and(|to| holds(to, &before.node, *port)) {
                     let released = ReleasedPort { replica: change.replica.clone(), name: name.clone(), at };
                     self.by_node.entry(before.node.clone()).or_default().insert(*port, released);
@@ -88,7 +89,7 @@ impl Observations {
                     continue;
                 }
                 let claims = planned.unit.host_ports();
-                for (name, port) in &mut to.ports {
+                for (name, port) in Arc::make_mut(&mut to.ports) {
                     if claims.get(name) != Some(&Port::Dynamic) {
                         continue;
                     }

@@ -78,7 +78,10 @@ mod tests {
         };
         let place = |number: u32| {
             let node = format!("n{}", number % 7).parse().unwrap();
-            change(number, ChangeKind::Place { to: Assignment { node, revision: Revision::of(&1), ports: [].into() } })
+            change(
+                number,
+                ChangeKind::Place { to: Assignment { node, revision: Revision::of(&1), ports: Default::default() } },
+            )
         };
         (0..14_000).map(place).chain([change(14_000, ChangeKind::Remove { from: "n1".parse().unwrap() })]).collect()
     }

@@ -16,7 +16,7 @@ const BATCH_SIZE: usize = 1_000;
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let spec = state.spec.as_ref()?;
     let any_has_time = spec.bases.values().any(|base| base.time.is_some());
-    let changes = seen.with_observation(state.nodes.iter()).filter_map(|(node, record, observed)| {
+    let changes = seen.examined(state).filter_map(|(node, record, observed)| {
         // A new leader keeps the recorded grade until the node's first heartbeat.
         let reported = observed?.clock.as_deref().and_then(|clock| clock.grade());
         let grade = (any_has_time && state.has_time_source(node))

@@ -21,7 +21,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
             silent.into_iter().chain(full).map(|(since, kind)| (Identity::Server(server.clone()), since, kind)),
         );
     }
-    for (node, observed) in seen.nodes() {
+    for (node, observed) in seen.examined_reports() {
         let runaway = observed.runaway_ppm.map(|ppm| NodeConditionKind::RunawayClock { ppm });
         for kind in observed.disk.clone().map(NodeConditionKind::FullDisk).into_iter().chain(runaway) {
             if state.nodes.get(node).is_some_and(|record| !record.removed) {
@@ -29,7 +29,14 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
             }
         }
     }
-    for (machine, enrollment) in &state.trust.enrolled {
+    let all = seen.is_sweep().then(|| state.trust.enrolled.iter());
+    let expiring = seen.node_conditions().all().iter().filter_map(|known| match known.kind {
+        NodeConditionKind::CertificateExpiring { .. } if !seen.is_sweep() => {
+            state.trust.enrolled.get_key_value(&known.machine)
+        }
+        _ => None,
+    });
+    for (machine, enrollment) in all.into_iter().flatten().chain(expiring) {
         let ends = enrollment.certificate_expiry();
         if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
             found.push((

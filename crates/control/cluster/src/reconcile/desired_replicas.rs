@@ -59,6 +59,14 @@ impl DesiredReplicas {
         self.daemons.insert(name.clone(), Daemon { nodes, lost });
     }
 
+    /// Returns the daemons whose replicas differ in `other`, possibly twice.
+    pub(crate) fn changed_daemons<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a ServiceName> {
+        self.daemons
+            .keys()
+            .chain(other.daemons.keys())
+            .filter(|name| self.daemons.get(*name) != other.daemons.get(*name))
+    }
+
     /// Forgets a service.
     pub(super) fn remove(&mut self, name: &ServiceName) {
         self.daemons.remove(name);

@@ -25,10 +25,10 @@ pub(super) fn due(
     leaving: &mut DrainMoves,
     now: Timestamp,
 ) -> Option<Command> {
-    let draining = state.nodes.iter().filter(|(node, record)| {
+    let draining = seen.examined(state).filter(|(node, record, _)| {
         record.draining && !record.lost && state.placed.on_node(node.as_str()).next().is_some()
     });
-    let draining: Vec<&Name> = draining.map(|(node, _)| node).filter(|node| state.declares(node.as_str())).collect();
+    let draining: Vec<&Name> = draining.map(|(node, ..)| node).filter(|node| state.declares(node.as_str())).collect();
     if draining.is_empty() {
         return None;
     }

@@ -15,8 +15,11 @@ use crate::observe::{Health, Observations};
 pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.record_tick(now);
     seen.heartbeat_interval = config.fleet_heartbeat_interval(state);
-    seen.measure_gaps(now);
     seen.update_reachability(state);
+    seen.refocus(state, config.heartbeat, now);
+    if seen.is_sweep() {
+        seen.measure_gaps(now);
+    }
     // The last heartbeats of nodes that fail simultaneously are up to one interval apart.
     let config = &Config { correlation_window: config.correlation_window.max(seen.heartbeat_interval), ..*config };
     let silent = UnreachableNodes::new(state, seen, config, now);
@@ -98,10 +101,14 @@ impl<'a> UnreachableNodes<'a> {
     fn new(state: &'a State, seen: &Observations, config: &Config, now: Timestamp) -> Self {
         let common = typical_gap(seen, config, now);
         let every = heartbeat_interval(seen, config);
-        let mut silent = Self { nodes: Vec::new(), heartbeat_ages: Vec::new(), count: 0, flapping: BTreeMap::new() };
+        let mut silent =
+            Self { nodes: Vec::new(), heartbeat_ages: Vec::new(), count: state.nodes.len(), flapping: BTreeMap::new() };
         let mut lost = Vec::new();
-        let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
-        for (node, record, observed) in seen.with_observation(nodes) {
+        for (node, record, observed) in seen.examined(state) {
+            silent.count -= usize::from(record.lost);
+            if record.removed {
+                continue;
+            }
             let heartbeat_age = seen.time_since_heartbeat_of(observed, now);
             let returning = observed.is_some_and(|observed| observed.handing_over);
             let lease = match returning {
@@ -119,7 +126,6 @@ impl<'a> UnreachableNodes<'a> {
                 }
                 continue;
             }
-            silent.count += 1;
             let leaving = observed.is_some_and(|observed| observed.leaving);
             // An evacuated node counts as unreachable for a new leader, too.
             let is_unreachable =

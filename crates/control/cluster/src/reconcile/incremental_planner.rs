@@ -15,7 +15,7 @@ use super::objective::objective;
 use super::shared_volumes::{place_groups, shared_pins};
 use crate::State;
 use crate::observe::ForeignPorts;
-use crate::state::{NodeRecord, ServiceRecord};
+use crate::state::{NodeRecord, ServiceRecord, declares_same_nodes};
 
 /// A placement engine that is reused across reconcile passes and updated incrementally.
 ///
@@ -243,8 +243,13 @@ impl IncrementalPlanner {
         // Every spec that is applied is a new allocation, so the pointers are enough to compare.
         let spec_changed = !before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &spec));
         let due = self.changed_nodes.take(state, self.suspects.iter().chain(self.foreign_ports.keys()));
-        let hosts_changed = if spec_changed {
+        if spec_changed {
             self.sync_policy(before.as_deref(), &spec);
+        }
+        let has_same_hosts = |before: &Spec| {
+            declares_same_nodes(before, &spec) && before.bases == spec.bases && before.policy == spec.policy
+        };
+        let hosts_changed = if spec_changed && !before.as_deref().is_some_and(has_same_hosts) {
             self.sync_fleet(state, before.as_deref(), &spec)
         } else {
             self.sync_nodes(state, &due)

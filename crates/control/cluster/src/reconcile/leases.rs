@@ -9,7 +9,7 @@ use crate::{Command, State};
 /// [`super::health`].
 pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
     let gone = &seen.health().declare_lost;
-    let due = state.nodes.iter().filter_map(|(node, record)| {
+    let due = seen.examined(state).filter_map(|(node, record, _)| {
         let (lost, reason) = if record.lost {
             (false, returned(state, seen, config, node, record, now).then(String::new)?)
         } else {

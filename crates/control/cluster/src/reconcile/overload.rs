@@ -75,7 +75,7 @@ fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalP
         let reason = format!("{from} risks overload: its replicas use {mean} of {cpu} cpu, and {peak} at their peak");
         // The ports are chosen when the move is checked.
         let revision = state.placed.get(&replica)?.revision;
-        let to = Assignment { node: names[relief.to].clone(), revision, ports: BTreeMap::new() };
+        let to = Assignment { node: names[relief.to].clone(), revision, ports: Default::default() };
         Some(Change { replica, kind: ChangeKind::Move { from, to }, reason })
     };
     let loads: Vec<Load> = loads.by_service.values().copied().collect();

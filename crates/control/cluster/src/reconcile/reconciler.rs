@@ -66,6 +66,7 @@ pub struct Reconciler {
     drain_moves: DrainMoves,
     /// The moves of a rebalance that were tried last.
     tried: SafeMoves,
+    spreads: spread::Spreads,
     /// The moves to nodes with capacity for new sizes.
     resize_moves: sizes::SizeMoves,
     /// The moves away from nodes with a high risk.
@@ -124,6 +125,8 @@ impl Reconciler {
                     nodes.into_iter().for_each(|node| seen.record_volumes(node, now));
                 }
                 Command::Clocks { changes, .. } => {
+                    // One command may not have had room for all nodes.
+                    seen.request_sweep();
                     for (node, grade) in changes {
                         if state.nodes.get(node).is_some_and(|record| record.clock.is_some() && *grade > record.clock) {
                             seen.degrade_clock(node, now);
@@ -256,7 +259,7 @@ impl Reconciler {
             .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.risk_moves, now))
             .or_else(|| reservations::due(state, &mut self.planner, now))
             .or_else(|| rebalance::due(state, seen, &mut self.planner, &mut self.tried, now))
-            .or_else(|| spread::due(state, seen, &mut self.planner, now))
+            .or_else(|| self.spreads.due(state, seen, &mut self.planner, now))
             .or_else(|| {
                 let command = overload::due(state, seen, &mut self.planner, &mut self.overload_moves, now)?;
                 self.relief = overload::moved_by(&command);

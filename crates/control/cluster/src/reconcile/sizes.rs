@@ -36,8 +36,9 @@ pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp
             reason,
         })
     };
-    let changes =
-        seen.nodes().flat_map(|(node, observed)| observed.killed.iter().filter_map(|kill| change(node, kill)));
+    let changes = seen
+        .examined_reports()
+        .flat_map(|(node, observed)| observed.killed.iter().filter_map(|kill| change(node, kill)));
     let changes: BTreeMap<ServiceName, SizeChange> = changes.map(|change| (change.service.clone(), change)).collect();
     let changes: Vec<SizeChange> = changes.into_values().collect();
     (!changes.is_empty()).then_some(Command::Resize { at: now, changes })

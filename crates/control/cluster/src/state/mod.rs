@@ -64,6 +64,7 @@ pub use services::restart::Restart;
 pub use services::rollout_record::{Rollout, RolloutSubject, RolloutTarget};
 pub use services::scale::Scales;
 pub use services::sizes::{ChosenSizes, SizeChange, SizeGrants};
+pub(crate) use specs::apply::declares_same_nodes;
 pub use specs::closures::CachedClosure;
 pub use specs::history::RetainedSpecs;
 pub use specs::packages::{package_uses, packages_of};
@@ -110,7 +111,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_lease: Option<FormerLease>,
     /// The record of each service. That of a service that is gone stays while replicas of it are placed.
-    pub services: BTreeMap<ServiceName, ServiceRecord>,
+    pub services: OrdMap<ServiceName, ServiceRecord>,
     /// Every node that has ever registered. Records are never deleted, because generation numbers must not reset.
     pub nodes: OrdMap<Name, NodeRecord>,
     /// The unreachable nodes whose leases have not expired yet.
@@ -149,8 +150,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bases: BTreeMap<Name, BaseRecord>,
     /// Each node's history of system switches, newest last.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub systems: BTreeMap<Name, VecDeque<SystemEntry>>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub systems: OrdMap<Name, VecDeque<SystemEntry>>,
     /// The closures in the cluster's cache, by root store path.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub closures: OrdMap<icefield_spec::StorePath, CachedClosure>,
@@ -197,7 +198,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gitops_sources: Vec<GitopsStatus>,
     /// The last events, newest last.
-    pub events: VecDeque<EventRecord>,
+    pub events: Arc<VecDeque<EventRecord>>,
     /// The events of successful scheduled runs of jobs.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub routine: VecDeque<EventRecord>,

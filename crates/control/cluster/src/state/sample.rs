@@ -1,7 +1,5 @@
 //! A small state for tests.
 
-use std::collections::BTreeMap;
-
 use icefield_api::{Capacity, StateVersion};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Bytes, Cpu, Machine, Node, Revision, Run, Service, Spec, Timestamp, Unit};
@@ -60,7 +58,7 @@ pub(crate) fn spec(nodes: &[&str], services: &[(&str, &str, u32)]) -> Spec {
 }
 
 pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
-    Assignment { node: name(node), revision: revision(version), ports: BTreeMap::new() }
+    Assignment { node: name(node), revision: revision(version), ports: Default::default() }
 }
 
 /// Returns the message of a rejection, and panics on any other outcome.
@@ -119,7 +117,7 @@ impl Sample {
     pub(crate) fn place(&mut self, text: &str, node: &str) {
         let replica = replica(text);
         let revision = self.state.services[&replica.service].target;
-        let to = Assignment { node: name(node), revision, ports: BTreeMap::new() };
+        let to = Assignment { node: name(node), revision, ports: Default::default() };
         self.change(Change { replica, kind: ChangeKind::Place { to }, reason: "new replica".into() });
     }
 

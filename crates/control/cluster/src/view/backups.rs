@@ -188,16 +188,6 @@ pub(super) fn failed_backups(state: &State) -> Vec<Condition> {
     conditions
 }
 
-/// Returns the conditions of replicas that have their restored volumes, but cannot load the dump.
-pub(super) fn failed_loads(state: &State, seen: &Observations) -> impl Iterator<Item = Condition> {
-    state.placed.placement().iter().filter_map(|(replica, assignment)| {
-        let error = seen.report(assignment.node.as_str(), &replica)?.load_error.as_ref()?;
-        let message = format!("{replica} cannot load its restored dump: {error}");
-        let hint = "its node keeps trying; to use another command or snapshot, restore again";
-        Some(Condition::new(ConditionKind::RestoreFailed, Ticket, format!("volume/{replica}"), message).hint(hint))
-    })
-}
-
 /// Returns the conditions of volumes whose scheduled backup has not succeeded in time.
 pub(super) fn overdue_backups(state: &State, seen: &Observations, now: Timestamp) -> Vec<Condition> {
     if state.is_provisional() {

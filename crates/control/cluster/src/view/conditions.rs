@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
-    Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus, ReplicaState,
-    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_clock_drift,
+    BaseStatus, Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus,
+    ReplicaState, ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_clock_drift,
 };
 use icefield_pki::Identity;
-use icefield_spec::{Millis, Spec, Timestamp};
+use icefield_placement::{Assignment, ReplicaId};
+use icefield_spec::{Millis, ServiceName, Spec, Timestamp};
 
-use super::backups::{failed_backups, failed_loads, overdue_backups};
+use super::backups::{failed_backups, overdue_backups};
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
@@ -19,20 +20,45 @@ use crate::{State, network};
 /// The maximum number of differences from a backup that are listed.
 const MAX_DIFFERENCES: usize = 10;
 
-/// Returns all conditions, the most urgent first. `status` needs everything but them.
-pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) -> Vec<Condition> {
+/// The parts of the status that conditions follow from. Services need no replicas.
+pub(super) struct StatusParts<'a> {
+    pub(super) nodes: &'a [NodeStatus],
+    pub(super) services: Vec<&'a ServiceStatus>,
+    pub(super) bases: &'a [BaseStatus],
+    pub(super) jobs: &'a [JobStatus],
+}
+
+impl<'a> From<&'a Status> for StatusParts<'a> {
+    fn from(Status { nodes, services, bases, jobs, .. }: &'a Status) -> Self {
+        Self { nodes, services: services.iter().collect(), bases, jobs }
+    }
+}
+
+/// Returns all conditions, the most urgent first. `of_services` has the [`service_conditions`] of all services.
+pub(super) fn conditions(
+    state: &State,
+    seen: &Observations,
+    status: &StatusParts<'_>,
+    of_services: impl Iterator<Item = Condition>,
+) -> Vec<Condition> {
     let mut all = recorded_conditions(state, seen.node_conditions().all(), seen.last_tick(), status);
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
-    all.extend(status.services.iter().filter_map(|service| unhealthy(state, seen, service)));
+    all.extend(of_services);
+    all.extend(state.jobs.keys().flat_map(|job| volume_conditions(state, seen, job)));
     all.extend(network::conditions(state, seen));
-    all.extend(status.services.iter().filter_map(|service| super::floating_ips::condition(state, seen, service)));
-    all.extend(oversized_volumes(state, seen));
-    all.extend(failed_loads(state, seen));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());
     sorted(all)
+}
+
+/// Returns the conditions that follow from the replicas of one service.
+pub(super) fn service_conditions(state: &State, seen: &Observations, service: &ServiceStatus) -> Vec<Condition> {
+    let mut all = Vec::from_iter(unhealthy(state, seen, service));
+    all.extend(super::floating_ips::condition(state, seen, service));
+    all.extend(volume_conditions(state, seen, &service.name));
+    all
 }
 
 /// Returns the conditions that any server knows of, because they are in the replicated state.
@@ -40,7 +66,7 @@ pub(super) fn recorded_conditions(
     state: &State,
     node_conditions: &[NodeCondition],
     now: Timestamp,
-    status: &Status,
+    status: &StatusParts<'_>,
 ) -> Vec<Condition> {
     let mut all: Vec<Condition> =
         node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
@@ -53,7 +79,7 @@ pub(super) fn recorded_conditions(
         let Some(rollout) = &service.rollout else { continue };
         all.extend(failed_rollout("service", service.name.as_str(), rollout.state, &rollout.message));
     }
-    for base in &status.bases {
+    for base in status.bases {
         all.extend(failed_rollout("base", base.name.as_str(), base.outcome(), &base.rollout.message));
     }
     all.extend(state.spec.iter().flat_map(|spec| dangling_references(spec)));
@@ -191,16 +217,26 @@ fn dangling_references(spec: &Spec) -> impl Iterator<Item = Condition> {
     })
 }
 
-fn oversized_volumes(state: &State, seen: &Observations) -> impl Iterator<Item = Condition> {
-    state.placed.placement().iter().filter_map(|(replica, assignment)| {
-        let node = &assignment.node;
-        let key = seen.report(node.as_str(), &replica)?.oversized_volume.as_ref()?;
-        let message = format!(
-            "the volume {key:?} of {replica} exceeds its size, so the replica is stopped if the disk of {node} runs low"
-        );
-        let condition = Condition::new(ConditionKind::VolumeSizeExceeded, Ticket, format!("volume/{replica}"), message);
-        Some(condition.hint("delete data, or raise its size"))
-    })
+/// Returns the problems that nodes report with the volumes of a service's or a job's replicas.
+fn volume_conditions(state: &State, seen: &Observations, name: &ServiceName) -> Vec<Condition> {
+    let mut all = Vec::new();
+    for (index, Assignment { node, .. }) in state.placed.placement().service(name.as_str()) {
+        let replica = ReplicaId::new(name.clone(), index);
+        let Some(report) = seen.report(node.as_str(), &replica) else { continue };
+        let new = |kind, message| Condition::new(kind, Ticket, format!("volume/{replica}"), message);
+        if let Some(key) = &report.oversized_volume {
+            let message = format!(
+                "the volume {key:?} of {replica} exceeds its size, so the replica is stopped if the disk of {node} runs low"
+            );
+            all.push(new(ConditionKind::VolumeSizeExceeded, message).hint("delete data, or raise its size"));
+        }
+        if let Some(error) = &report.load_error {
+            let condition =
+                new(ConditionKind::RestoreFailed, format!("{replica} cannot load its restored dump: {error}"));
+            all.push(condition.hint("its node keeps trying; to use another command or snapshot, restore again"));
+        }
+    }
+    all
 }
 
 /// Returns the worst condition of a service's replicas.
@@ -235,7 +271,7 @@ fn unhealthy(state: &State, seen: &Observations, service: &ServiceStatus) -> Opt
             new(ConditionKind::ServiceDegraded, Ticket, message)
         }
     };
-    let replica = icefield_placement::ReplicaId::new(name.clone(), failing.index);
+    let replica = ReplicaId::new(name.clone(), failing.index);
     if crate::reconcile::is_waking(state, seen, &replica) {
         return None;
     }
@@ -251,7 +287,7 @@ fn has_only_standbys(seen: &Observations, service: &ServiceStatus) -> bool {
         if replica.state != ReplicaState::Healthy {
             return seen.knows_health_of(node);
         }
-        let id = icefield_placement::ReplicaId::new(service.name.clone(), replica.index);
+        let id = ReplicaId::new(service.name.clone(), replica.index);
         seen.report(node.as_str(), &id).is_some_and(|report| report.active == Some(false))
     })
 }

@@ -137,10 +137,10 @@ pub fn all_endpoints(state: &State, seen: &Observations) -> BTreeMap<ServiceName
 
 /// Returns true if every node that has replicas and is not lost has sent this server a heartbeat.
 pub fn has_reported(state: &State, seen: &Observations) -> bool {
-    state.placed.placement().iter().all(|(_, assignment)| {
-        let node = assignment.node.as_str();
-        seen.node(node).is_some() || state.nodes.get(node).is_none_or(|record| record.lost)
-    })
+    state
+        .placed
+        .nodes()
+        .all(|node| seen.node(node.as_str()).is_some() || state.nodes.get(node).is_none_or(|record| record.lost))
 }
 
 /// Returns the endpoints that differ from the revisions that an agent knows. They are sent in the response to its heartbeat.
@@ -238,7 +238,8 @@ mod tests {
 
     #[test]
     fn a_new_port_is_listed_only_after_a_report_from_a_generation_that_has_it() {
-        let on = |node, port| Assignment { ports: [(name("http"), port)].into(), ..assignment(node, "a") };
+        let on =
+            |node, port| Assignment { ports: BTreeMap::from([(name("http"), port)]).into(), ..assignment(node, "a") };
         let change = |sample: &mut Sample, kind| {
             let changes = vec![Change { replica: replica("web/0"), kind, reason: String::new() }];
             sample.done(Command::Place { at: time(1), seen: sample.state.version, changes });

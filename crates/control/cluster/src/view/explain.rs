@@ -13,7 +13,7 @@ pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanatio
     let replica = |mut explanation: Explanation| {
         explanation.alternatives.retain(|other| !state.unreachable.contains_key(&other.node));
         advise_on_pin(state, &explanation.replica, &mut explanation.excluded);
-        let decided = state.placed.decision(&explanation.replica).map(|decision| decision.reason.clone());
+        let decided = state.placed.decision(&explanation.replica).map(|decision| decision.reason.to_string());
         let node = explanation.assignment.as_ref().and_then(|assignment| state.nodes.get(&assignment.node));
         ExplainedReplica { decided, lost: node.is_some_and(|record| record.lost), explanation }
     };

@@ -14,6 +14,7 @@ mod floating_ips;
 mod job_status;
 mod node_status;
 mod orphan_replicas;
+mod overview;
 mod plan_report;
 mod rollout;
 mod routes;
@@ -38,7 +39,8 @@ pub use endpoints::{all_endpoints, changed_endpoints, endpoints, has_reported, p
 pub use explain::explain;
 pub use job_status::{job_history, job_statuses};
 pub use node_status::{node_status, unseen_node};
-pub use plan_report::{offline_report, plan_report, restrict_report};
+pub use overview::{Overview, ServiceOverview};
+pub use plan_report::{offline_report, omit_unchanged_placement, plan_report, restrict_report};
 pub use rollout::{rollout_history, rollout_status};
 pub use routes::routes;
 pub use secrets::{secrets, secrets_of};

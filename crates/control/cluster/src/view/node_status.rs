@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeState, NodeStatus};
 use icefield_plan::GenerationNumber;
@@ -8,24 +8,29 @@ use crate::State;
 use crate::observe::Observations;
 use crate::state::NodeRecord;
 
-/// Returns every node that is declared, has joined or has registered, sorted by name. A lost, undeclared node is listed only while replicas
-/// are placed on it.
+/// Returns every node that is declared, has joined or has registered, sorted by name; see [`listed_node`].
 pub(super) fn nodes(state: &State, seen: &Observations) -> Vec<NodeStatus> {
-    let fleet = state.spec.iter().flat_map(|spec| spec.fleet());
-    let mut nodes: BTreeMap<Name, NodeStatus> =
-        fleet.map(|declared| (declared.name.clone(), declared_node(state, seen, &declared))).collect();
-    for (name, record) in &state.nodes {
-        let there = !record.lost || state.placed.on_node(name.as_str()).next().is_some();
-        if there && !nodes.contains_key(name) {
-            nodes.insert(name.clone(), undeclared_node(state, seen, name, record));
-        }
+    node_names(state).iter().filter_map(|name| listed_node(state, seen, name)).collect()
+}
+
+/// Returns the names of all nodes that the status may list.
+pub(super) fn node_names(state: &State) -> BTreeSet<Name> {
+    let declared = state.spec.iter().flat_map(|spec| spec.fleet()).map(|node| node.name);
+    state.nodes.keys().chain(state.unseen_nodes()).cloned().chain(declared).collect()
+}
+
+/// Returns a node as the status lists it. A lost, undeclared node is listed only while replicas are placed on it.
+pub(super) fn listed_node(state: &State, seen: &Observations, name: &Name) -> Option<NodeStatus> {
+    let is_there = |record: &&NodeRecord| !record.lost || state.placed.on_node(name.as_str()).next().is_some();
+    let listed = match state.spec.as_deref().and_then(|spec| spec.fleet_node(name.as_str())) {
+        Some(declared) => Some(declared_node(state, seen, &declared)),
+        None => state.nodes.get(name).filter(is_there).map(|record| undeclared_node(state, seen, name, record)),
+    };
+    if !state.is_unseen_node(name) {
+        return listed;
     }
-    for name in state.unseen_nodes() {
-        let node = nodes.entry(name.clone()).or_insert_with(|| unseen_node(name));
-        node.enrolled = true;
-        node.message = Some("has a certificate, but its agent has not sent a heartbeat yet".into());
-    }
-    nodes.into_values().collect()
+    let message = Some("has a certificate, but its agent has not sent a heartbeat yet".into());
+    Some(NodeStatus { enrolled: true, message, ..listed.unwrap_or_else(|| unseen_node(name)) })
 }
 
 /// Returns one node; `None` if it is neither declared nor has ever joined.

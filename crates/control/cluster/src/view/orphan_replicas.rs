@@ -12,15 +12,21 @@ pub(super) type OrphanReplicas<'a> = BTreeMap<&'a ServiceName, Vec<(&'a Name, &'
 /// Returns the leftover replicas of all nodes that are not lost.
 pub(super) fn orphan_replicas<'a>(state: &State, seen: &'a Observations) -> OrphanReplicas<'a> {
     let mut orphan_replicas: OrphanReplicas<'a> = BTreeMap::new();
-    for (node, observed) in seen.nodes() {
-        if state.nodes.get(node).is_none_or(|record| record.lost) {
-            continue;
-        }
-        for (replica, report) in observed.replicas.iter() {
-            if state.placed.get(replica).is_none_or(|assignment| assignment.node != *node) {
-                orphan_replicas.entry(&replica.service).or_default().push((node, report));
-            }
+    for (node, _) in seen.nodes() {
+        for report in orphans_on(state, seen, node) {
+            orphan_replicas.entry(&report.replica.service).or_default().push((node, report));
         }
     }
     orphan_replicas
+}
+
+/// Returns the leftover replicas of one node; none if it is lost.
+pub(super) fn orphans_on<'a>(
+    state: &State,
+    seen: &'a Observations,
+    node: &Name,
+) -> impl Iterator<Item = &'a ReplicaReport> {
+    let observed = seen.node(node.as_str()).filter(|_| state.nodes.get(node).is_some_and(|record| !record.lost));
+    let reports = observed.into_iter().flat_map(|observed| observed.replicas.values());
+    reports.filter(move |report| state.placed.get(&report.replica).is_none_or(|assignment| assignment.node != *node))
 }

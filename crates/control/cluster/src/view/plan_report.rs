@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
@@ -20,8 +20,8 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     if !same {
         next.adopt(state.version.next(), Timestamp::EPOCH, spec.clone());
     }
-    for record in next.services.values_mut() {
-        record.rollout.end(RolloutState::Done, Timestamp::EPOCH);
+    for name in next.services.clone().keys() {
+        next.services[name].rollout.end(RolloutState::Done, Timestamp::EPOCH);
     }
     let mut solution = solve(&next, UnjoinedNodes::Absent);
     let is_awaited = |node: icefield_spec::FleetNode<'_>| {
@@ -72,6 +72,13 @@ pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part
     if let Some(basis) = &mut report.basis {
         basis.plan = Some(hash);
     }
+}
+
+/// Omits the placement of the services whose replicas do not change. That of a whole fleet can take tens of megabytes.
+pub fn omit_unchanged_placement(report: &mut PlanReport) {
+    let replicas = report.changes.iter().filter(|change| change.kind == "replica");
+    let changed: BTreeSet<&str> = replicas.filter_map(|change| Some(change.name.rsplit_once('/')?.0)).collect();
+    report.placement.retain(|service, _| changed.contains(service.as_str()));
 }
 
 /// Plans `spec` without a cluster: returns the changes and the placement for a fleet whose nodes have all joined and are empty.

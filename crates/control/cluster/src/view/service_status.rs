@@ -128,7 +128,7 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
 
 /// Returns the ports at which the node's address leads to a replica, without those that are only reserved.
 fn node_ports(state: &State, replica: &ReplicaId, assignment: &Assignment) -> BTreeMap<Name, u16> {
-    let mut ports = assignment.ports.clone();
+    let mut ports = BTreeMap::clone(&assignment.ports);
     let is_routed = state
         .nodes
         .get(&assignment.node)
@@ -170,7 +170,7 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
 
 /// Returns the row of a replica that a node runs although it is not placed there. It is shown as stopping, unless the
 /// node keeps it after a restore.
-fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
+pub(super) fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
     let mut row = reported_row(node, report, BTreeMap::new());
     let is_stateful = seen.inventory(node).is_some_and(|inventory| inventory.replicas.contains_key(&report.replica));
     if is_stateful && state.recovery.is_some() {

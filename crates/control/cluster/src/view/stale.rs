@@ -10,8 +10,12 @@ use crate::observe::Observations;
 pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);
-    let mut conditions =
-        recorded_conditions(state, state.node_conditions.all(), stale.last_leader_contact.unwrap_or_default(), &status);
+    let mut conditions = recorded_conditions(
+        state,
+        state.node_conditions.all(),
+        stale.last_leader_contact.unwrap_or_default(),
+        &(&status).into(),
+    );
     if status.leader.is_none() {
         conditions.push(quorum_lost(&format!("the server at {}", status.api)));
     }

@@ -4,7 +4,7 @@ use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
 use icefield_spec::ServiceName;
 
 use super::base::bases;
-use super::conditions::conditions;
+use super::conditions::{conditions, service_conditions};
 use super::job_status::job_statuses;
 use super::node_status::nodes;
 use super::orphan_replicas::orphan_replicas;
@@ -65,7 +65,8 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         declared_by: spec.map(|spec| spec.declared_by.clone()).unwrap_or_default(),
         stale: None,
     };
-    Status { conditions: conditions(state, seen, &status), ..status }
+    let of_services = status.services.iter().flat_map(|service| service_conditions(state, seen, service));
+    Status { conditions: conditions(state, seen, &(&status).into(), of_services), ..status }
 }
 
 /// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are omitted.

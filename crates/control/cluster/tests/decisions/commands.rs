@@ -33,7 +33,7 @@ fn revision() -> impl Strategy<Value = Revision> {
 fn change() -> impl Strategy<Value = Change> {
     let replica =
         (service_name(), 0..5_u32).prop_map(|(service, index)| ReplicaId::new(service, ReplicaIndex::new(index)));
-    let to = (node(), revision()).prop_map(|(node, revision)| Assignment { node, revision, ports: BTreeMap::new() });
+    let to = (node(), revision()).prop_map(|(node, revision)| Assignment { node, revision, ports: Default::default() });
     let kind = (0..4_u8, node(), to).prop_map(|(kind, from, to)| match kind {
         0 => ChangeKind::Place { to },
         1 => ChangeKind::Move { from, to },

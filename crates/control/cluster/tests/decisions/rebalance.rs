@@ -1,7 +1,5 @@
 //! Rebalancing: replicas move to a better layout a few at a time, and no service is short of replicas meanwhile.
 
-use std::collections::BTreeMap;
-
 use icefield_api::NodeAction;
 use icefield_cluster::state::RebalanceStep;
 use icefield_cluster::{Applied, Command};
@@ -16,7 +14,7 @@ fn moves(world: &World, to: &[(&str, &str)]) -> Vec<Change> {
     let change = |(text, to): &(&str, &str)| {
         let replica: ReplicaId = text.parse().unwrap();
         let current = world.state.placed.get(&replica).unwrap();
-        let to = Assignment { node: name(to), ports: BTreeMap::new(), ..current.clone() };
+        let to = Assignment { node: name(to), ports: Default::default(), ..current.clone() };
         let kind = ChangeKind::Move { from: current.node.clone(), to };
         Change { replica, kind, reason: "a better layout".into() }
     };

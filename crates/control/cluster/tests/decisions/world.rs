@@ -1,12 +1,13 @@
 //! A model of a whole cluster as one value: the state, the leader's observations, and the nodes as they really are.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion, Status};
+use icefield_api::{ReplicaState, RolloutAction, RolloutPhase, RolloutState, ServiceStatus, StateVersion, Status};
 use icefield_cluster::observe::{Observations, is_removed, registration};
 use icefield_cluster::reconcile::{Config, Reconciler, grant_singleton_lease, reconcile};
 use icefield_cluster::state::RolloutStep;
-use icefield_cluster::view::{Group, endpoints, status};
+use icefield_cluster::view::{Group, Overview, endpoints, status};
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
@@ -31,6 +32,7 @@ pub(crate) struct World {
     pub(crate) fewest_known: usize,
     pub(crate) most_placed: usize,
     reconciler: Reconciler,
+    overview: Overview,
     version: StateVersion,
 }
 
@@ -68,6 +70,7 @@ impl World {
             fewest_known: usize::MAX,
             most_placed: 0,
             reconciler: Reconciler::new(),
+            overview: Overview::default(),
             version: StateVersion::default(),
         }
     }
@@ -81,6 +84,7 @@ impl World {
     pub(crate) fn change_leader(&mut self) {
         self.seen = Observations::new(self.time());
         self.reconciler = Reconciler::new();
+        self.overview = Overview::default();
     }
 
     /// Suspends the leader for `millis` milliseconds. It then decides before it receives the messages of that time.
@@ -158,6 +162,10 @@ impl World {
         }
         self.reconcile();
         self.check_singletons();
+        // Often enough to see most changes one by one, and some together.
+        if self.now.is_multiple_of(7 * STEP) {
+            self.check_overview();
+        }
         self.fewest = self.fewest.min(self.healthy("web"));
         self.fewest_known = self.fewest_known.min(self.known());
         self.most_placed = self.most_placed.max(self.placed());
@@ -238,6 +246,29 @@ impl World {
     fn serves(&self, replica: &ReplicaId) -> bool {
         let serving = endpoints(&self.state, &self.seen, &replica.service).endpoints;
         serving.iter().any(|endpoint| endpoint.index == replica.index)
+    }
+
+    /// Asserts that the overview, which is maintained incrementally, agrees with the status.
+    fn check_overview(&mut self) {
+        self.overview.begin(Arc::new(self.state.clone()));
+        while !self.overview.advance(&self.seen) {}
+        let status = self.status();
+        assert_eq!(self.overview.nodes(), status.nodes);
+        assert_eq!(self.overview.conditions(&self.seen), status.conditions);
+        assert_eq!(self.overview.services().len(), status.services.len());
+        let mut counts: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
+        for (short, full) in self.overview.services().zip(&status.services) {
+            assert_eq!(short.status, ServiceStatus { replicas: Vec::new(), size: None, ..full.clone() });
+            assert_eq!(short.restarts, full.replicas.iter().map(|replica| replica.restarts).sum::<u32>());
+            let mut unhealthy = full.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
+            assert_eq!(short.problem, unhealthy.find_map(|replica| replica.message.clone()));
+            for (node, replica) in full.replicas.iter().filter_map(|replica| Some((replica.node.as_ref()?, replica))) {
+                *counts.entry(node).or_default().entry(replica.state).or_default() += 1;
+            }
+        }
+        for node in &status.nodes {
+            assert_eq!(self.overview.replica_counts(&node.name), counts.remove(&node.name).unwrap_or_default());
+        }
     }
 
     /// Asserts that no singleton and no job runs twice at once.

@@ -22,6 +22,7 @@ use super::handlers::distribution_orders::DistributionOrders;
 use super::handlers::joining_names::JoiningNames;
 use super::handlers::live::LiveView;
 use super::handlers::login::LoginLimiter;
+use super::overview::SharedOverview;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
@@ -98,6 +99,7 @@ pub(crate) struct App {
     pub(crate) report_limit: ComputeLimit,
     /// The metrics history and monitoring state.
     pub(crate) monitoring: Monitoring,
+    pub(crate) overview: SharedOverview,
     pub(crate) live: LiveView,
     pub(crate) logins: LoginLimiter,
     /// The metadata of OpenID providers.

@@ -17,6 +17,7 @@ pub(crate) mod handlers;
 mod headers;
 mod limits;
 mod names;
+mod overview;
 mod peer;
 mod reading;
 mod request_clock;

@@ -149,6 +149,7 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = probes::watch_secrets(&app) => {}
                 () = rebalance::run(&app) => {}
             }
+            app.overview.clear().await;
             *app.monitoring.recorder() = Default::default();
             *app.monitoring.latest.lock() = Default::default();
             app.monitoring.autoscalers.lock().clear();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use icefield_cluster::observe::FindingSource;
 use icefield_metrics::history::{Interval, Points};
-use icefield_metrics::recorder::{Frame, Subject, step_seconds};
+use icefield_metrics::recorder::{ClusterSnapshot, Frame, Subject, step_seconds};
 use icefield_raft::blocking;
 use icefield_spec::{ServiceName, Spec, Telemetry};
 
@@ -61,21 +61,26 @@ async fn record(
     let recorder = std::mem::take(&mut *app.monitoring.recorder());
     let hardware = std::mem::take(&mut *app.monitoring.hardware());
     // A partitioned leader gets no heartbeats, and must not record that as an outage.
-    let state = app.state().await.ok()?;
+    app.state().await.ok()?;
+    let overview = app.overview().await.ok()?;
+    let state = Arc::clone(overview.state());
     let spec = Arc::clone(state.spec.as_ref()?);
-    let status = app.status(Arc::clone(&state)).await.ok()?;
+    let autoscaled = autoscale::statuses(app, &state, &spec).await?;
     app.monitoring.clock_skews.lock().retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
     let late = app.leader_state.inspect(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let declared = Arc::clone(&spec);
     let before = app.monitoring.latest();
     let own = Arc::clone(app);
     let (mut frame, requests, decided) = blocking(move || {
-        let mut frame = recorder.close(time, &declared, &status);
+        let services = overview.services().map(|service| &service.status).collect();
+        let placement = state.placed.placement();
+        let mut frame =
+            recorder.close(time, &ClusterSnapshot { spec: &declared, placement, services, nodes: overview.nodes() });
         own.monitoring.query_results.lock().add_to(&mut frame, time.1);
         let requests = recent_requests(&declared, &frame.rows, &before, time.1);
-        let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &status), &frame);
+        let mut decided = autoscale::decide(&own.monitoring, time, (&declared, &autoscaled), &frame);
         decided.sizes = sizes::near_limits(&state, &frame);
-        decided.risks = own.monitoring.risks.lock().step(&state, &status.nodes, &hardware, &late, time.0);
+        decided.risks = own.monitoring.risks.lock().step(&state, overview.nodes(), &hardware, &late, time.0);
         decided.traffic = own.monitoring.traffic.lock().step(&state, std::mem::take(&mut frame.traffic));
         (frame, requests, decided)
     })

@@ -25,14 +25,17 @@ const MAX_INLINE_BATCH: usize = 8;
 /// # Errors
 /// This server is not the leader.
 pub(crate) async fn handle_batch(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
-    let RelayBatch { liveness, messages } = batch;
+    let RelayBatch { liveness, messages, handover } = batch;
     let mut seen = app.leader_state.hold().await;
     let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
-    let is_small = messages.len() <= MAX_INLINE_BATCH;
+    let is_small = messages.len() + handover.len() <= MAX_INLINE_BATCH;
     let leader_state = Arc::clone(&app.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
         let continues = liveness.is_some_and(|liveness| seen.renew_session(&liveness, intake.now));
+        for retained in handover {
+            seen.take_over(&intake.state, &intake.config, retained, intake.now);
+        }
         let taken: Vec<_> =
             messages.into_iter().map(|(node, message)| (intake.take(seen, &node, message), node)).collect();
         leader_state.publish(seen);

@@ -3,13 +3,15 @@
 //! An agent keeps one connection to any server. That server serves what it can locally: node configs from its copy of the state, endpoints
 //! from its copy of the leader's table (`endpoints`), and in a large fleet keepalives (`delegated`). The rest goes to the leader in batches
 //! (`queue`), which `leader` handles. The leader's own agents take the same path. In a small fleet, followers redirect their agents to the
-//! leader (`http::heartbeats`), which handles keepalives immediately if it can.
+//! leader (`http::heartbeats`), which handles keepalives immediately if it can. In a large fleet, a new leader gets the
+//! agents' reports from their servers (`retained`).
 
 mod delegated;
 mod endpoints;
 mod leader;
 mod network;
 mod queue;
+mod retained;
 mod waiters;
 
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use std::time::Duration;
 
 use crate::runtimes::Runtimes;
 use icefield_api::operations::Relay as RelayOperation;
-use icefield_api::{Alive, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
+use icefield_api::{Alive, Heartbeat, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
 use icefield_raft::Leader;
@@ -31,6 +33,7 @@ pub(crate) use self::endpoints::EndpointFeed;
 pub(crate) use self::leader::{handle_batch, leader_reply};
 use self::network::NetworkFeed;
 use self::queue::{MessageQueue, Pending};
+use self::retained::RetainedReports;
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
 
@@ -42,6 +45,7 @@ pub(crate) struct Relay {
     /// The reports and the samples.
     reports: MessageQueue,
     delegated: Mutex<DelegatedNodes>,
+    pub(crate) retained: RetainedReports,
     /// The long polls for node configs, by node.
     pub(crate) config_waiters: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
@@ -60,7 +64,8 @@ impl Relay {
     /// Starts the tasks. Batches go to the leader through `http`. Work that scales with the fleet runs on the bulk runtime.
     pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
         tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
-        tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
+        tasks.spawn_on(forward_reports(Arc::clone(app), http.clone()), &runtimes.control);
+        tasks.spawn_on(retained::run(Arc::clone(app), http), &runtimes.control);
         tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
         tasks.spawn_on(endpoints::maintain(Arc::clone(app)), &runtimes.bulk);
         tasks.spawn_on(network::maintain(Arc::clone(app)), &runtimes.bulk);
@@ -88,6 +93,25 @@ impl Relay {
             NodeResponse::Rejected(rejection) => Err(rejection.into()),
             response => Ok(response),
         }
+    }
+
+    /// Like [`Self::forward_message`] for a report, which is also retained in a large fleet.
+    pub(crate) async fn forward_report(
+        &self,
+        app: &App,
+        node: Name,
+        report: Box<Heartbeat>,
+        bytes: usize,
+    ) -> Result<NodeResponse, ApiError> {
+        // The leader may act on it even if its response is lost, so the previous one is outdated in any case.
+        self.retained.remove(&node);
+        let copy = max_wait(app).await.map(|_| report.clone());
+        let received = Instant::now();
+        let response = self.forward_message(app, node.clone(), NodeMessage::Report(report), bytes).await?;
+        if let Some(report) = copy {
+            self.retained.insert(node, report, bytes, received);
+        }
+        Ok(response)
     }
 
     /// Handles a keepalive locally, if the node is delegated to this server and nothing has changed.
@@ -132,7 +156,8 @@ async fn forward_leases(app: Arc<App>, http: Http) {
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
-        let mut batch = RelayBatch { liveness: Some(delegated.lock().liveness_report(Instant::now())), messages };
+        let liveness = Some(delegated.lock().liveness_report(Instant::now()));
+        let mut batch = RelayBatch { liveness, messages, handover: Vec::new() };
         let response = send(&app, &http, &leader, &mut batch).await;
         match &response {
             Ok(response) => delegated.lock().accept(leader, confirmed, response, Instant::now()),
@@ -149,7 +174,7 @@ async fn forward_reports(app: Arc<App>, http: Http) {
         reports.wait_until_nonempty().await;
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
-        let mut batch = RelayBatch { liveness: None, messages };
+        let mut batch = RelayBatch { messages, ..RelayBatch::default() };
         let response = send(&app, &http, &leader, &mut batch).await;
         finish(&app, reports, batch, pending, response).await;
     }

@@ -39,6 +39,11 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
         Waiter { list: self, id, woken }
     }
 
+    /// Returns true if anything waits under `key`.
+    pub(super) fn contains(&self, key: &K) -> bool {
+        self.0.lock().all.range((key.clone(), 0)..=(key.clone(), u64::MAX)).next().is_some()
+    }
+
     /// Wakes the waiters of `key` for which `value` has changed, and returns their number.
     pub(super) fn wake(&self, key: &K, value: &T) -> usize {
         let own = (key.clone(), 0)..=(key.clone(), u64::MAX);

@@ -8,7 +8,7 @@ use icefield_client::Client;
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Millis, Name};
 
-use crate::harness::{Group, TIMEOUT, heartbeat, request, two_replicas_placed};
+use crate::harness::{Group, TIMEOUT, heartbeat, request, steady, two_replicas_placed};
 
 /// Returns a client that keeps to a follower, once all servers answer agents themselves.
 fn follower(group: &Group) -> Client {
@@ -70,4 +70,36 @@ fn a_follower_keeps_the_lease_of_a_quiet_node_in_a_large_fleet_and_says_when_it_
         assert!(!events.iter().any(|event| event.message.starts_with("lost")), "{events:?}");
     });
     group.wait_for(|status| status.nodes.iter().any(|known| known.name == node && known.state == NodeState::Lost));
+}
+
+#[test]
+fn a_new_leader_of_a_large_fleet_gets_the_reports_from_the_agents_servers() {
+    let mut group = Group::start_adjusted(3, |_, config| {
+        steady(config);
+        // So two nodes count as a large fleet. The stall is the margin within which a heartbeat counts as recent.
+        config.cluster.heartbeats_per_second = 1;
+        config.cluster.stall = Millis::new(60_000);
+    });
+    let client = follower(&group);
+    let [attached, moved] = ["n1", "n2"].map(|node| Name::new(node).unwrap());
+    let generation = group.block_on(async {
+        let status = two_replicas_placed(&group).await;
+        for node in &status.nodes {
+            let report = Heartbeat { number: 2, generation: node.generation, ..heartbeat() };
+            client.heartbeat(&node.name, &report).await.unwrap();
+        }
+        status.nodes[0].generation
+    });
+    let long_poll = {
+        let (client, node) = (client.clone(), attached.clone());
+        group.spawn(async move { client.traced_node_config(&node, (generation, String::new()), TIMEOUT).await.is_ok() })
+    };
+    group.kill(group.leader());
+
+    let status = group.wait_for(|status| status.nodes[0].applied == Some(generation));
+    assert_eq!(status.nodes[1].applied, None, "its agent does not wait for a config at that server");
+    let alive = Alive::new(heartbeat().started, 2);
+    let is_unknown = |node| group.block_on(client.alive(node, &alive)).unwrap().unknown;
+    assert_eq!([&attached, &moved].map(is_unknown), [false, true]);
+    long_poll.abort();
 }

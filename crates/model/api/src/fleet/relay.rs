@@ -14,6 +14,22 @@ pub struct RelayBatch {
     pub liveness: Option<LivenessReport>,
     /// The messages, each with its node.
     pub messages: Vec<(Name, NodeMessage)>,
+    /// The last reports of this server's agents, for a new leader. They get no responses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub handover: Vec<RetainedReport>,
+}
+
+/// An agent's last report, which its server has kept so that a new leader need not ask the agent for it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RetainedReport {
+    /// The agent's node.
+    pub node: Name,
+    /// The report as it arrived.
+    pub report: Heartbeat,
+    /// The time since the report arrived.
+    pub age: Millis,
+    /// The time since the agent last sent or confirmed the report.
+    pub heartbeat_age: Millis,
 }
 
 /// A server's report to the leader that the nodes whose heartbeats it handles are alive and unchanged.

@@ -63,7 +63,8 @@ pub struct ApplyResponse {
     pub revision: Revision,
     /// The resulting state version. If the spec was already applied, this is the version of the earlier apply.
     pub version: StateVersion,
-    /// The changes. They are not stored, so the response to a retry shows only what remains to change.
+    /// The changes. They are not stored, so the response to a retry shows only what remains to change. The placement lists only the
+    /// services whose replicas change.
     pub report: PlanReport,
     /// The ID of the apply's trace, if the cluster exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]

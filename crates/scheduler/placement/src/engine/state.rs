@@ -382,7 +382,7 @@ impl State {
         Some(Assignment {
             node: self.world.name(binding.node).clone(),
             revision: demand.revision,
-            ports: demand.ports.keys().cloned().zip(binding.ports.iter().copied()).collect(),
+            ports: Arc::new(demand.ports.keys().cloned().zip(binding.ports.iter().copied()).collect()),
         })
     }
 

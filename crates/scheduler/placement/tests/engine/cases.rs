@@ -92,7 +92,7 @@ fn assignment() -> impl Strategy<Value = Assignment> {
     (node(), select(&["one", "two", "old"][..]), ports).prop_map(|(node, revision, ports)| Assignment {
         node,
         revision: Revision::of(revision),
-        ports,
+        ports: ports.into(),
     })
 }
 

@@ -78,7 +78,7 @@ fn fits(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> Option<Fleet> {
     let host = fleet.hosts.get(node)?;
     let demand = demand_of(fleet, replica)?;
     let ports = free_ports(fleet, demand, host)?;
-    let at = Assignment { node: node.clone(), revision: demand.revision, ports };
+    let at = Assignment { node: node.clone(), revision: demand.revision, ports: ports.into() };
     if !node::violated_rules(demand, replica, &at, host).is_empty() {
         return None;
     }

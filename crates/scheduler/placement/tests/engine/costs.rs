@@ -169,7 +169,7 @@ fn is_gain(
 ) -> Result<(), TestCaseError> {
     let mut with = without.clone();
     let revision = demand_of(without, replica).unwrap().revision;
-    with.placement.insert(replica.clone(), Assignment { node: node.clone(), revision, ports: BTreeMap::new() });
+    with.placement.insert(replica.clone(), Assignment { node: node.clone(), revision, ports: Default::default() });
     let mut given = Costs::new();
     for part in score {
         *given.entry(part.rule.clone()).or_default() += part.points;

@@ -64,7 +64,8 @@ impl Fleet {
 
     pub(crate) fn put(&mut self, replica: &str, node: &str, revision: &str, ports: &[(&str, u16)]) -> &mut Self {
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        let assignment = Assignment { node: name(node), revision: Revision::of(revision), ports };
+        let assignment =
+            Assignment { node: name(node), revision: Revision::of(revision), ports: std::sync::Arc::new(ports) };
         self.placement.insert(replica.parse().unwrap(), assignment);
         self
     }

@@ -25,7 +25,7 @@ fn placed_greedily(mut fleet: Fleet) -> BTreeSet<ServiceName> {
             let at = node.and_then(|node| {
                 let host = &fleet.hosts[&node];
                 let ports = free_ports(&fleet, demand, host)?;
-                Some(Assignment { node, revision: demand.revision, ports })
+                Some(Assignment { node, revision: demand.revision, ports: ports.into() })
             });
             match at {
                 Some(at) => {

@@ -17,7 +17,7 @@ pub(super) fn check(placed: &PlacedReplicas<'_>, violations: &mut Violations) {
         if at.ports.keys().ne(replica.demand.ports.keys()) {
             report("ports differ from its spec".into());
         }
-        for (name, number) in &at.ports {
+        for (name, number) in at.ports.iter() {
             let right = match replica.demand.ports.get(name) {
                 Some(Port::Fixed(fixed) | Port::Tcp(fixed) | Port::Udp(fixed)) => fixed == number,
                 Some(Port::Dynamic) => host.ports.contains(*number),

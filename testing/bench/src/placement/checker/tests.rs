@@ -73,7 +73,7 @@ impl Scenario {
     fn put(&mut self, replica: &str, node: &str) {
         let id: ReplicaId = replica.parse().unwrap();
         let revision = self.services.get(&id.service).map_or_else(|| Revision::of("?"), |demands| demands[0].revision);
-        self.placement.insert(id, Assignment { node: name(node), revision, ports: BTreeMap::new() });
+        self.placement.insert(id, Assignment { node: name(node), revision, ports: Default::default() });
     }
 
     /// Adds another service, with its first replica on `node`.
@@ -93,7 +93,7 @@ impl Scenario {
     fn port(&mut self, replica: &str, port: &str, number: u16) {
         let id = replica.parse().unwrap();
         let mut at = self.placement.remove(&id).unwrap();
-        at.ports.insert(name(port), number);
+        std::sync::Arc::make_mut(&mut at.ports).insert(name(port), number);
         self.placement.insert(id, at);
     }
 

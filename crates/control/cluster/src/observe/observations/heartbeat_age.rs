@@ -42,13 +42,11 @@ impl Observations {
 
     /// Returns the same as [`Self::heartbeat_age`] for a node whose last heartbeat is `observed`.
     pub(crate) fn time_since_heartbeat_of(&self, observed: Option<&NodeObservation>, now: Timestamp) -> Millis {
-        match observed {
-            Some(observed) => {
-                let relayed = self.sessions_of(observed).map(|session| session.heartbeat_age(now, self.stalled_for));
-                relayed.fold(observed.heartbeat_age(now, self.stalled_for), Millis::min)
-            }
-            None => now - self.since - self.stalled_for,
-        }
+        // Every node gets a whole lease from the election, also one whose report was handed over.
+        let since_election = now - self.since - self.stalled_for;
+        let Some(observed) = observed else { return since_election };
+        let relayed = self.sessions_of(observed).map(|session| session.heartbeat_age(now, self.stalled_for));
+        relayed.fold(observed.heartbeat_age(now, self.stalled_for).min(since_election), Millis::min)
     }
 
     /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server not stalled.

@@ -11,6 +11,10 @@ use crate::{Command, State};
 /// Returns the new outcomes of nodes' systems, and the next step of each base that can continue.
 pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let mut commands = Vec::new();
+    // Without a rollout, only nodes that join or return can need a step.
+    if !seen.is_sweep() && state.bases.values().all(|record| !record.rollout.is_in_progress()) {
+        return commands;
+    }
     let mut has_advanced = false;
     for view in base_views(state, seen, now) {
         commands.extend(view.members.iter().filter_map(|member| view.outcome(member)));

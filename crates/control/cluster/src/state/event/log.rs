@@ -1,5 +1,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use icefield_api::{EventKind, JobRun, RunCause, RunOutcome};
 use icefield_placement::ReplicaId;
@@ -69,13 +70,17 @@ impl State {
             EventDetails::More { .. } => self.events.back().and_then(|last| last.team.clone()),
             _ => details.namespace().map(|own| self.team_of(&own).and_then(|team| team.parse().ok()).unwrap_or(own)),
         };
-        self.events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None, team });
-        trim(&mut self.events, MAX_EVENTS);
+        let events = Arc::make_mut(&mut self.events);
+        events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None, team });
+        trim(events, MAX_EVENTS);
     }
 
     /// Records the author of all events after number `last`.
     pub(in crate::state) fn attribute_events(&mut self, last: u64, author: &Author) {
-        for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
+        if self.last_event == last {
+            return;
+        }
+        for event in Arc::make_mut(&mut self.events).iter_mut().rev().take_while(|event| event.number > last) {
             event.by = Some(author.actor.clone());
             if event.team.is_none() {
                 event.team = author.namespaces.first().cloned();
@@ -94,8 +99,8 @@ impl State {
         let is_of_job =
             |subject: &str| subject == own || subject.parse::<ReplicaId>().is_ok_and(|replica| replica.service == *job);
         let is_of_run = |event: &EventRecord| event.at >= run.requested && is_of_job(&event.subject());
-        let (routine, others) = std::mem::take(&mut self.events).into_iter().partition(is_of_run);
-        self.events = others;
+        let (routine, others) = std::mem::take(Arc::make_mut(&mut self.events)).into_iter().partition(is_of_run);
+        self.events = Arc::new(others);
         self.routine.extend::<VecDeque<EventRecord>>(routine);
         trim(&mut self.routine, MAX_ROUTINE_EVENTS);
     }

@@ -1,6 +1,7 @@
 //! The accuracy grades of node clocks, an input to placement.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_spec::{Name, Nanos, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -61,8 +62,8 @@ impl State {
 
     /// Sets the clock error bound on all events after sequence number `last`.
     pub(in crate::state) fn set_event_clock_error(&mut self, last: u64, error: Option<Nanos>) {
-        if error.is_some() {
-            for events in [&mut self.events, &mut self.routine] {
+        if error.is_some() && self.last_event > last {
+            for events in [Arc::make_mut(&mut self.events), &mut self.routine] {
                 events.iter_mut().rev().take_while(|event| event.number > last).for_each(|event| event.error = error);
             }
         }

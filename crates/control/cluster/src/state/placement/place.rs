@@ -1,10 +1,12 @@
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Name, ServiceName, Timestamp};
 
+use super::interner::Interner;
 use crate::state::event::{EventBatch, EventDetails};
 use crate::state::{Decision, Effect, PlaceRejection, Rejection, State};
 
@@ -27,24 +29,26 @@ impl State {
         nodes.extend(services.iter().flat_map(|service| self.vrrp_peers(service)));
         let mut events = EventBatch::new(at);
         let mut lost = Vec::new();
+        let mut interner = Interner::default();
         for change in changes {
             events.add(EventDetails::from(&change));
             let Change { replica, kind, reason } = change;
             match kind {
                 ChangeKind::Place { to } => {
                     nodes.insert(to.node.clone());
-                    self.put(version, replica, to, reason, at);
+                    self.put((version, at), replica, to, reason.into(), &mut interner);
                 }
                 ChangeKind::Move { from, to } => {
                     nodes.insert(from);
                     nodes.insert(to.node.clone());
-                    self.put(version, replica, to, reason, at);
+                    self.put((version, at), replica, to, reason.into(), &mut interner);
                 }
                 ChangeKind::Replace { to } => {
                     nodes.insert(to.node.clone());
                     // The reason explains the choice of the node, which stays the same.
-                    let reason = self.placed.decision(&replica).map_or(reason, |before| before.reason.clone());
-                    self.put(version, replica, to, reason, at);
+                    let reason =
+                        self.placed.decision(&replica).map_or(reason.into(), |before| Arc::clone(&before.reason));
+                    self.put((version, at), replica, to, reason, &mut interner);
                 }
                 ChangeKind::Remove { from } => {
                     self.record_former_holder(&replica, &from);
@@ -70,23 +74,20 @@ impl State {
 
     fn put(
         &mut self,
-        version: StateVersion,
+        (version, at): (StateVersion, Timestamp),
         mut replica: ReplicaId,
         mut to: Assignment,
-        reason: String,
-        at: Timestamp,
+        reason: Arc<str>,
+        interner: &mut Interner,
     ) {
-        // Intern the names: each one in a command is a separate allocation, and a million replicas would retain them.
         if let Some((service, _)) = self.services.get_key_value(&replica.service) {
             replica.service = service.clone();
-        }
-        if let Some((node, _)) = self.nodes.get_key_value(&to.node) {
-            to.node = node.clone();
         }
         self.hold(&replica, &to);
         self.note_attempt(&replica, &to);
         self.forget_restart(&replica);
-        let decision = Decision { reason, at, endpoint_since: self.endpoint_since(&replica, &to) };
+        let mut decision = Decision { reason, at, endpoint_since: self.endpoint_since(&replica, &to) };
+        interner.intern(&mut to, &mut decision);
         self.placed.put(version, replica, to, decision);
     }
 
@@ -223,7 +224,7 @@ mod tests {
         let mut sample = sample();
         sample.place("web/0", "n1");
         assert_eq!(sample.last_message(), "placed on n1: new replica");
-        assert_eq!(sample.state.placed.decision(&replica("web/0")).unwrap().reason, "new replica");
+        assert_eq!(&*sample.state.placed.decision(&replica("web/0")).unwrap().reason, "new replica");
         sample.remove("web/0");
         assert_eq!(sample.last_message(), "removed from n1: wanted no more");
         assert!(sample.state.placed.decision(&replica("web/0")).is_none());
@@ -300,7 +301,7 @@ mod tests {
         let change = Change { replica: replica("web/0"), kind, reason: "revision a → b".into() };
         sample.done(Command::Place { at: time(77), seen, changes: vec![change] });
         let decision = sample.state.placed.decision(&replica("web/0")).unwrap();
-        assert_eq!((decision.reason.as_str(), decision.at), ("new replica", time(77)));
+        assert_eq!((&*decision.reason, decision.at), ("new replica", time(77)));
         assert_eq!(sample.last_message(), "replaced on n1: revision a → b");
     }
 }

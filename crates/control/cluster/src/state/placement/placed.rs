@@ -4,10 +4,11 @@ use std::sync::Arc;
 use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Name, ServiceName, Timestamp};
+use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::interner::Interner;
 use super::journal::Journal;
 
 /// The placement of all replicas, with the reasons for it.
@@ -15,7 +16,7 @@ use super::journal::Journal;
 #[serde(from = "StoredPlacement")]
 pub struct Placed {
     placement: Placement,
-    decisions: OrdMap<ReplicaId, Decision>,
+    decisions: Decisions,
     /// The replicas of each node. It is not stored, because it follows from the placement.
     #[serde(skip)]
     by_node: OrdMap<Name, Arc<BTreeSet<ReplicaId>>>,
@@ -27,7 +28,7 @@ pub struct Placed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The reason for the choice of the node.
-    pub reason: String,
+    pub reason: Arc<str>,
     /// The time when the replica was placed, replaced or restarted last.
     pub at: Timestamp,
     /// The node's first generation in which the replica has its current ports and address; `None` if it has neither.
@@ -35,20 +36,32 @@ pub struct Decision {
     pub endpoint_since: Option<GenerationNumber>,
 }
 
+/// The decisions by service and index. Like the placement, copies share the services that have not changed.
+type Decisions = OrdMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Decision>>>;
+
 #[derive(Deserialize)]
 struct StoredPlacement {
     placement: Placement,
-    decisions: OrdMap<ReplicaId, Decision>,
+    decisions: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Decision>>,
 }
 
 impl From<StoredPlacement> for Placed {
-    fn from(stored: StoredPlacement) -> Self {
+    fn from(mut stored: StoredPlacement) -> Self {
+        let mut interner = Interner::default();
+        let mut placement = Placement::default();
         let mut by_node: BTreeMap<Name, BTreeSet<ReplicaId>> = BTreeMap::new();
         for (replica, assignment) in stored.placement.iter() {
-            by_node.entry(assignment.node.clone()).or_default().insert(replica);
+            let mut assignment = assignment.clone();
+            let decisions = stored.decisions.get_mut(&replica.service);
+            if let Some(decision) = decisions.and_then(|decisions| decisions.get_mut(&replica.index)) {
+                interner.intern(&mut assignment, decision);
+            }
+            by_node.entry(assignment.node.clone()).or_default().insert(replica.clone());
+            placement.insert(replica, assignment);
         }
         let by_node = by_node.into_iter().map(|(node, replicas)| (node, Arc::new(replicas))).collect();
-        Self { placement: stored.placement, decisions: stored.decisions, by_node, journal: Journal::default() }
+        let decisions = stored.decisions.into_iter().map(|(service, own)| (service, Arc::new(own))).collect();
+        Self { placement, decisions, by_node, journal: Journal::default() }
     }
 }
 
@@ -65,14 +78,17 @@ impl Placed {
 
     /// Returns the placement decision for `replica`.
     pub fn decision(&self, replica: &ReplicaId) -> Option<&Decision> {
-        self.decisions.get(replica)
+        self.decisions.get(&replica.service)?.get(&replica.index)
     }
 
     /// Returns the time of the last decision about a placed replica of `service`.
     pub(in crate::state) fn last_decided(&self, service: &ServiceName) -> Option<Timestamp> {
-        let indexes = self.placement.service(service.as_str()).map(|(index, _)| index);
-        let decisions = indexes.filter_map(|index| self.decision(&ReplicaId::new(service.clone(), index)));
-        decisions.map(|decision| decision.at).max()
+        self.decisions.get(service)?.values().map(|decision| decision.at).max()
+    }
+
+    /// Returns the nodes that have replicas, sorted by name.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Name> {
+        self.by_node.keys()
     }
 
     /// Returns the replicas on `node`, by service and index.
@@ -103,13 +119,14 @@ impl Placed {
         self.remove_from_node(&replica);
         self.journal.add(version, replica.clone());
         Arc::make_mut(self.by_node.entry(assignment.node.clone()).or_default()).insert(replica.clone());
-        self.decisions.insert(replica.clone(), decision);
+        Arc::make_mut(self.decisions.entry(replica.service.clone()).or_default()).insert(replica.index, decision);
         self.placement.insert(replica, assignment);
     }
 
     /// Updates the timestamp of a replica's placement decision, without changing its assignment.
     pub(in crate::state) fn touch_decision(&mut self, replica: &ReplicaId, at: Timestamp) {
-        if let Some(decision) = self.decisions.get_mut(replica) {
+        let decisions = self.decisions.get_mut(&replica.service);
+        if let Some(decision) = decisions.and_then(|decisions| Arc::make_mut(decisions).get_mut(&replica.index)) {
             decision.at = at;
         }
     }
@@ -122,7 +139,12 @@ impl Placed {
 
     fn remove_from_node(&mut self, replica: &ReplicaId) {
         let Some(assignment) = self.placement.remove(replica) else { return };
-        self.decisions.remove(replica);
+        if let Some(decisions) = self.decisions.get_mut(&replica.service) {
+            Arc::make_mut(decisions).remove(&replica.index);
+            if decisions.is_empty() {
+                self.decisions.remove(&replica.service);
+            }
+        }
         if let Some(replicas) = self.by_node.get_mut(&assignment.node) {
             Arc::make_mut(replicas).remove(replica);
             if replicas.is_empty() {
@@ -148,7 +170,7 @@ mod tests {
         placed.put(version(1), replica("web/0"), assignment("n2", "a"), decision("node n1 is lost"));
         assert_eq!(placed.on_node("n1").count(), 0);
         assert_eq!(placed.on_node("n2").count(), 1);
-        assert_eq!(placed.decision(&replica("web/0")).unwrap().reason, "node n1 is lost");
+        assert_eq!(&*placed.decision(&replica("web/0")).unwrap().reason, "node n1 is lost");
         placed.remove(version(1), &replica("web/0"));
         assert_eq!(placed, Placed::default());
     }

@@ -48,6 +48,9 @@ impl State {
     fn redeclared(&self, before: Option<&Spec>) -> Vec<Name> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
         let before = before.filter(|before| before.cluster == spec.cluster);
+        if before.is_some_and(|before| declares_same_nodes(before, spec)) {
+            return Vec::new();
+        }
         let changed = |node: &&Name| {
             let before = before.map(|before| before.fleet_node(node.as_str()));
             before != Some(spec.fleet_node(node.as_str()))
@@ -154,6 +157,11 @@ impl State {
     }
 }
 
+/// Returns true if two specs have the same nodes with the same machines. It does not expand pools.
+pub(crate) fn declares_same_nodes(one: &Spec, other: &Spec) -> bool {
+    one.nodes == other.nodes && one.pools == other.pools
+}
+
 fn rollout(service: &ServiceName, event: RolloutEvent) -> EventDetails {
     EventDetails::Rollout { subject: RolloutSubject::Service(service.clone()), event }
 }
@@ -168,7 +176,7 @@ fn started(record: &ServiceRecord) -> RolloutEvent {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     use icefield_api::RolloutState;
     use icefield_placement::{Assignment, Change, ChangeKind};
@@ -244,7 +252,7 @@ mod tests {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
-        let to = Assignment { node: name("n1"), revision: revision("b"), ports: BTreeMap::new() };
+        let to = Assignment { node: name("n1"), revision: revision("b"), ports: Default::default() };
         let change = Change { replica: replica("web/0"), kind: ChangeKind::Replace { to }, reason: String::new() };
         sample.done(Command::Place { at: time(9), seen: sample.state.version, changes: vec![change] });
         sample.apply(&web("b", 3));

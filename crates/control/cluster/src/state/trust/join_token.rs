@@ -116,6 +116,8 @@ impl Trust {
             return Err(TrustRejection::CertificateRenewed);
         }
         self.add_member(&chain, facts, at);
+        // The response has this bundle or a newer one, so the machine's first report needs no log entry.
+        self.enrolled[&identity].bundle = self.mark.map(|mark| mark.bundle);
         match self.join_tokens.get_mut(&token) {
             Some(JoinRecord { pool: Some(grant), .. }) => drop(grant.joined.insert(request, identity.name().clone())),
             Some(record) => record.used = Some(JoinTokenUse { request, chain }),

@@ -42,7 +42,7 @@ pub(crate) async fn report(
     let mut heartbeat = body.parse_throttled(&app.report_limit).await?;
     check_advertised_address(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
         .map_err(|rejection| ApiError::invalid(rejection.to_string()))?;
-    let reply = forward_message(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
+    let reply = heartbeat_reply(app.relay.forward_report(&app, node, Box::new(heartbeat), bytes).await?)?;
     Ok(Json(complete(&app, reply).await))
 }
 
@@ -132,23 +132,19 @@ impl StreamedHeartbeats {
 
 /// Handles a keepalive of `bytes` bytes.
 async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+    app.relay.retained.confirm(node, &alive);
     let reply = if let Some(reply) = app.relay.local_reply(app, node, &alive).await {
         reply
     } else if let Some(reply) = leader_reply(app, node, alive).await {
         reply
     } else {
-        forward_message(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
+        heartbeat_reply(app.relay.forward_message(app, node.clone(), NodeMessage::Alive(alive), bytes).await?)?
     };
     Ok(complete(app, reply).await)
 }
 
-async fn forward_message(
-    app: &App,
-    node: Name,
-    message: NodeMessage,
-    bytes: usize,
-) -> Result<HeartbeatReply, ApiError> {
-    match app.relay.forward_message(app, node, message, bytes).await? {
+fn heartbeat_reply(response: NodeResponse) -> Result<HeartbeatReply, ApiError> {
+    match response {
         NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the heartbeat")),
     }

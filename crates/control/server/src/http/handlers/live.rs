@@ -12,12 +12,11 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
 use icefield_api::{
-    CallerStatus, ErrorCode, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas,
-    NodeStatus, ReplicaState, Role, RolloutState, ServiceDetail, ServiceStatus, Status,
+    CallerStatus, Condition, ErrorCode, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate,
+    NodeReplicas, NodeStatus, Role, RolloutState, ServerStatus, ServiceDetail,
 };
 use icefield_cluster::access::{Caller, Scope};
-use icefield_cluster::view;
-use icefield_spec::Name;
+use icefield_cluster::view::{self, Overview, ServiceOverview};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -59,10 +58,10 @@ impl LiveView {
         let view = match made.take() {
             Some(CachedView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
-                let last_event = state.last_event;
                 let measured = Arc::clone(&latest);
-                let status = app.status(state).await?;
-                blocking(move || Arc::new(full_view(status, &measured, last_event))).await?
+                let servers = app.servers().servers;
+                let (overview, conditions) = app.overview_with_conditions().await?;
+                blocking(move || Arc::new(full_view(&overview, conditions, servers, &measured))).await?
             }
         };
         // However large the fleet is, viewers take at most a quarter of a core.
@@ -75,13 +74,12 @@ fn percent(used: f32, all: f32) -> u8 {
     (used / all.max(f32::MIN_POSITIVE) * 100.0).round() as u8
 }
 
-fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> LiveUpdate {
-    let mut replicas: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
-    for replica in status.services.iter().flat_map(|service| &service.replicas) {
-        if let Some(node) = &replica.node {
-            *replicas.entry(node).or_default().entry(replica.state).or_default() += 1;
-        }
-    }
+fn full_view(
+    overview: &Overview,
+    conditions: Vec<Condition>,
+    servers: Vec<ServerStatus>,
+    latest: &LatestMeasurements,
+) -> LiveUpdate {
     let node = |node: &NodeStatus| {
         let cpu = node.cpu.millis() as f32;
         let memory = node.memory.get() as f32;
@@ -93,12 +91,11 @@ fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> Li
                 [percent(load.cpu * 1e3, cpu), percent(load.memory, memory), percent(load.disk.unwrap_or(0.0), 1.0)]
             }),
             reserved: [percent(node.cpu_used.millis() as f32, cpu), percent(node.memory_used.get() as f32, memory)],
-            replicas: replicas.remove(&node.name).unwrap_or_default(),
+            replicas: overview.replica_counts(&node.name),
         };
         (node.name.clone(), Some(live))
     };
-    let service = |service: &ServiceStatus| {
-        let unhealthy = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
+    let service = |ServiceOverview { status: service, restarts, problem, .. }: &ServiceOverview| {
         let requests = latest.requests.get(&service.name).into_iter().flatten();
         let [requests, errors] = requests.fold([0.0; 2], |sum, step| [sum[0] + step[0], sum[1] + step[1]]);
         let live = LiveService {
@@ -107,26 +104,22 @@ fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> Li
             healthy: service.healthy,
             updated: service.updated,
             asleep: service.is_asleep(),
-            restarts: service.replicas.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.restarts)),
+            restarts: *restarts,
             rollout: service.rollout.clone().filter(|rollout| rollout.state != RolloutState::Done),
-            problem: unhealthy
-                .filter_map(|replica| replica.message.as_deref())
-                .map(|message| message.chars().take(300).collect())
-                .next(),
+            problem: problem.as_ref().map(|message| message.chars().take(300).collect()),
             errors: (requests > 0.0).then(|| (errors / requests * 1e3).round() as u16),
             alert: latest.alerts.get(&service.name).copied(),
         };
         (service.name.clone(), Some(live))
     };
-    let nodes = status.nodes.iter().map(node).collect();
-    let services = status.services.iter().map(service).collect();
+    let state = overview.state();
     LiveUpdate {
-        cluster: status.cluster,
-        servers: status.servers,
-        conditions: status.conditions,
-        last_event,
-        nodes,
-        services,
+        cluster: state.spec.as_ref().map(|spec| spec.cluster.clone()),
+        servers,
+        conditions,
+        last_event: state.last_event,
+        nodes: overview.nodes().iter().map(node).collect(),
+        services: overview.services().map(service).collect(),
     }
 }
 

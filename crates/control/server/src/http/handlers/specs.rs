@@ -134,7 +134,7 @@ pub(super) async fn apply_request(
             check_author(&state, &declared, &request, &sender)?;
         }
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
-        let (spec, plan) = report(&state, declared, &namespaces, request.stack_name())?;
+        let (spec, mut plan) = report(&state, declared, &namespaces, request.stack_name())?;
         let revision = spec.revision();
         let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
@@ -188,6 +188,7 @@ pub(super) async fn apply_request(
         }
         let version = outcome_to_result(redact(applied, &namespaces))?;
         let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.actor)));
+        view::omit_unchanged_placement(&mut plan);
         return Ok(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace });
     }
 }

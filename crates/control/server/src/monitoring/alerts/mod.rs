@@ -56,20 +56,20 @@ pub(super) async fn notify(app: &Arc<App>) {
         let start = Instant::now();
         let receivers = receivers(app).await;
         if !receivers.is_empty()
-            && let Ok(state) = app.state().await
-            && let Ok(mut status) = app.status(state).await
+            && app.state().await.is_ok()
+            && let Ok(mut conditions) = app.overview_with_conditions().await.map(|(_, conditions)| conditions)
         {
             // Receivers would take the other conditions of a standby for those of the original.
-            if status.conditions.iter().any(|condition| condition.kind == ConditionKind::Standby) {
-                status.conditions.retain(|condition| condition.kind == ConditionKind::Standby);
+            if conditions.iter().any(|condition| condition.kind == ConditionKind::Standby) {
+                conditions.retain(|condition| condition.kind == ConditionKind::Standby);
             }
             let is_measured =
                 app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
-            debounce.update(status.conditions, is_measured, Instant::now());
+            debounce.update(conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
         deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
-        // The status of a large fleet takes a while.
+        // Many changes in a large fleet take a while.
         sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER_TIMEOUT * 4)).await;
     }
 }

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use icefield_api::{EventKind, Risk, Status};
+use icefield_api::{EventKind, Risk, ServiceStatus};
 use icefield_autoscale::LearnedPolicy;
-use icefield_cluster::Command;
 use icefield_cluster::state::{ReplicaChange, SizeChange};
+use icefield_cluster::view::services;
+use icefield_cluster::{Command, State};
 use icefield_metrics::history::Interval;
 use icefield_metrics::recorder::{Frame, Subject};
 use icefield_spec::{Name, ServiceName, Spec};
@@ -40,11 +41,21 @@ pub(super) struct ScalingDecisions {
     pub(super) traffic: Vec<icefield_spec::Flow>,
 }
 
+/// Returns the status of the autoscaled services with their replicas; `None` if this server is not the leader.
+pub(super) async fn statuses(app: &App, state: &Arc<State>, spec: &Spec) -> Option<Vec<ServiceStatus>> {
+    let autoscaled = spec.services.iter().filter(|(_, service)| service.autoscale.is_some());
+    let names: Vec<ServiceName> = autoscaled.map(|(name, _)| name.clone()).collect();
+    if names.is_empty() {
+        return Some(Vec::new());
+    }
+    app.inspect_snapshot(Arc::clone(state), move |state, seen| Some(services(state, seen?, &names))).await.ok()?
+}
+
 /// Computes the replica counts of all autoscaled services from the latest sampling interval.
 pub(super) fn decide(
     monitoring: &Monitoring,
     time: Interval,
-    (spec, status): (&Spec, &Status),
+    (spec, statuses): (&Spec, &[ServiceStatus]),
     frame: &Frame,
 ) -> ScalingDecisions {
     let mut autoscalers = monitoring.autoscalers.lock();
@@ -52,7 +63,7 @@ pub(super) fn decide(
     let step = monitoring.step.load(Ordering::Relaxed);
     autoscalers
         .retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.matches_service(service)));
-    for status in &status.services {
+    for status in statuses {
         let Some(service) = spec.services.get(&status.name) else { continue };
         let (Some(auto), Some(row)) = (&service.autoscale, frame.rows.get(&Subject::Service(&status.name).key()))
         else {

@@ -142,7 +142,10 @@ pub(crate) fn plans(spec: &Spec) -> Vec<NodeConfig> {
                 None if is_old => old,
                 None => spec.services[*service].revision(),
             };
-            (ReplicaId::new(name(service), ReplicaIndex::new(*index)), Assignment { node: name(node), revision, ports })
+            (
+                ReplicaId::new(name(service), ReplicaIndex::new(*index)),
+                Assignment { node: name(node), revision, ports: std::sync::Arc::new(ports) },
+            )
         })
         .collect();
     compile(&Fleet { spec, units: &units, addresses: &BTreeMap::new() }, &placement)
@@ -202,7 +205,7 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
 
 /// Returns the node configs for a spec of [`one`].
 pub(crate) fn plans_of_one(spec: &Spec) -> Vec<NodeConfig> {
-    let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: BTreeMap::new() };
+    let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: Default::default() };
     let placement: Placement = [(ReplicaId::new(name("s"), ReplicaIndex::new(0)), assignment)].into_iter().collect();
     compile(&Fleet { spec, units: &units_of(&spec.clone().resolve()), addresses: &BTreeMap::new() }, &placement)
 }

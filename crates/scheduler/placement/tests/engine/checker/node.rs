@@ -60,7 +60,7 @@ pub(super) fn port_conflicts(fleet: &Fleet) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let mut found = Vec::new();
     for (id, at) in fleet.placement.iter() {
-        for (name, port) in &at.ports {
+        for (name, port) in at.ports.iter() {
             let protocols: &[&str] = match demand_of(fleet, &id).and_then(|demand| demand.ports.get(name)) {
                 Some(Port::Tcp(_)) => &["tcp"],
                 Some(Port::Udp(_)) => &["udp"],
