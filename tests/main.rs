@@ -14,6 +14,7 @@ mod systemd;
 mod addons;
 mod bad_input;
 mod commands;
+mod compatibility;
 mod data_formats;
 mod dev;
 mod discovery;

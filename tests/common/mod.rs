@@ -174,6 +174,11 @@ impl<'a> DevCluster<'a> {
         Self { environment, data: None }
     }
 
+    /// Like [`Self::running_already`], for a cluster with `--data`.
+    pub(crate) fn with_data(environment: &'a TestEnvironment, data: PathBuf) -> Self {
+        Self { environment, data: Some(data) }
+    }
+
     /// Stops the cluster and checks that none of its processes is left.
     pub(crate) fn stop(self) {
         let outcome = self.end();
