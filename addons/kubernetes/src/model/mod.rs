@@ -266,7 +266,7 @@ impl Snapshot {
                 // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
                 if let Some(node) = pod.assigned_node().or(pod.move_to.as_deref()).map(engine_name) {
                     placement
-                        .insert(replica.clone(), Assignment { node, revision: revision(), ports: BTreeMap::new() });
+                        .insert(replica.clone(), Assignment { node, revision: revision(), ports: Default::default() });
                 }
                 fed.pods.insert(replica, Arc::clone(pod));
             }
@@ -371,7 +371,7 @@ impl Snapshot {
             let node = pod.assigned_node().map(engine_name);
             if node.is_some() && explanation.assignment.as_ref().map(|own| &own.node) != node.as_ref() {
                 explanation.assignment =
-                    node.map(|node| Assignment { node, revision: revision(), ports: BTreeMap::new() });
+                    node.map(|node| Assignment { node, revision: revision(), ports: Default::default() });
                 explanation.score.clear();
             }
             (pod, explanation)
