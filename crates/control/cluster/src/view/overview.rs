@@ -21,7 +21,7 @@ use crate::reconcile::DesiredReplicas;
 use crate::state::declares_same_nodes;
 use crate::{State, changed_keys};
 
-/// The services and nodes of [`super::status`], without anything whose size depends on the number of replicas.
+/// The services and nodes of [`super::status()`], without anything whose size depends on the number of replicas.
 ///
 /// An update has two steps. [`Self::begin`] needs only the state. [`Self::advance`] does a bounded part of the rest with each call,
 /// so that its caller can release the observations in between. An overview is valid for one leader's observations.
@@ -288,7 +288,7 @@ impl Overview {
         self.node_replicas.get(node).into_iter().flat_map(|replicas| &replicas.counts).copied().collect()
     }
 
-    /// Returns the conditions of the cluster, as [`super::status`] has them.
+    /// Returns the conditions of the cluster, as [`super::status()`] has them.
     pub fn conditions(&self, seen: &Observations) -> Vec<Condition> {
         let state = &*self.state;
         let parts = StatusParts {
