@@ -145,7 +145,9 @@ pub(crate) async fn measure(common: &Common, arguments: &ScaleArguments) -> Resu
     let mut fleets = Vec::new();
     let mut baseline = Vec::new();
     for &nodes in &arguments.nodes {
-        if let Some(other) = arguments.baseline.as_deref().filter(|_| nodes <= arguments.baseline_max_nodes) {
+        if let Some(other) = &arguments.baseline
+            && nodes <= arguments.baseline_max_nodes
+        {
             baseline.push(measure_fleet(other, nodes, arguments).await?);
         }
         fleets.push(measure_fleet(&binary, nodes, arguments).await?);

@@ -26,7 +26,8 @@ pub(super) fn orphans_on<'a>(
     seen: &'a Observations,
     node: &Name,
 ) -> impl Iterator<Item = &'a ReplicaReport> {
-    let observed = seen.node(node.as_str()).filter(|_| state.nodes.get(node).is_some_and(|record| !record.lost));
+    let is_up = state.nodes.get(node).is_some_and(|record| !record.lost);
+    let observed = if is_up { seen.node(node.as_str()) } else { None };
     let reports = observed.into_iter().flat_map(|observed| observed.replicas.values());
     reports.filter(move |report| state.placed.get(&report.replica).is_none_or(|assignment| assignment.node != *node))
 }

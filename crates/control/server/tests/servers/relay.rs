@@ -91,7 +91,8 @@ fn a_new_leader_of_a_large_fleet_gets_the_reports_from_the_agents_servers() {
         status.nodes[0].generation
     });
     let long_poll = {
-        let (client, node) = (client.clone(), attached.clone());
+        let client = client.clone();
+        let node = attached.clone();
         group.spawn(async move { client.traced_node_config(&node, (generation, String::new()), TIMEOUT).await.is_ok() })
     };
     group.kill(group.leader());

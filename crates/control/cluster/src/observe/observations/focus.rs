@@ -164,8 +164,10 @@ mod tests {
         assert!(fleet.sample.state.nodes["n6"].lost);
         let mut sweeps = 0;
         while !fleet.sample.state.nodes["n1"].lost {
-            for node in NODES[1..5].iter().filter(|_| fleet.now.is_multiple_of(18_000)) {
-                assert!(fleet.seen.alive(&name(node), &Alive::new(time(1), 1), time(fleet.now)));
+            if fleet.now.is_multiple_of(18_000) {
+                for node in &NODES[1..5] {
+                    assert!(fleet.seen.alive(&name(node), &Alive::new(time(1), 1), time(fleet.now)));
+                }
             }
             sweeps += usize::from(fleet.pass().len() == NODES.len());
         }
