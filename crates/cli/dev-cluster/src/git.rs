@@ -81,7 +81,7 @@ impl DevGit {
         // All of a user's dev clusters share one host key, so that ssh does not warn about a changed key.
         let secret = private_directory(&user_state_dir()?.join("push"))?.join("host-secret");
         if !secret.exists() {
-            write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
+            write_private(&secret, icefield_pki::random_hex()?.as_bytes())?;
         }
         let mut arguments = vec!["--host-secret".into(), secret.into(), "--data".into(), layout.server("s1").into()];
         arguments.extend(["--work".into(), layout.root().join("git").into()]);

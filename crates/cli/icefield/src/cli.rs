@@ -1,5 +1,6 @@
 use std::ffi::OsString;
 
+use clap::error::ContextKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_command::CommandError;
 
@@ -16,6 +17,7 @@ const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`pl
 #[derive(Debug, Parser)]
 #[command(name = "icefield", version, max_term_width = 110)]
 #[command(after_help = EXIT_CODES)]
+#[cfg_attr(not(feature = "linux"), command(about = "The client of Icefield clusters. Try: icefield login URL"))]
 #[command(subcommands = addon::placeholders())]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -31,7 +33,7 @@ impl Cli {
     /// The arguments are wrong, or ask for help or the version. The error prints the message.
     pub(crate) fn from_command_line(command_line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut program = group_commands_in_help(ignore_empty_env_vars(Self::command()));
-        let mut matches = program.try_get_matches_from_mut(command_line)?;
+        let mut matches = program.try_get_matches_from_mut(command_line).map_err(explain_linux_only)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program))
     }
 
@@ -42,6 +44,7 @@ impl Cli {
         }
         let cluster = &self.cluster;
         match self.command {
+            #[cfg(feature = "linux")]
             Command::Dev(arguments) => commands::dev::run(arguments),
             Command::Init(arguments) => commands::init::run(&arguments),
             Command::Check(arguments) => commands::check::run(&arguments),
@@ -58,6 +61,7 @@ impl Cli {
             Command::PortForward(arguments) => commands::replica::port_forward::run(cluster, &arguments),
             Command::Top(arguments) => commands::replica::top::run(cluster, &arguments),
             Command::Dashboard(arguments) => commands::dashboard::run(cluster, &arguments),
+            #[cfg(feature = "linux")]
             Command::Proxy(arguments) => commands::proxy::run(arguments),
             Command::Explain(arguments) => commands::explain::run(cluster, &arguments),
             Command::Events(arguments) => commands::events::run(cluster, &arguments),
@@ -79,9 +83,13 @@ impl Cli {
             Command::Cluster(arguments) => commands::cluster::run(cluster, &arguments),
             Command::Node(arguments) => commands::node::run(cluster, &arguments),
             Command::Install(arguments) => commands::install::run(cluster, &arguments),
+            #[cfg(feature = "linux")]
             Command::Machine(arguments) => commands::machine::run(cluster, *arguments),
+            #[cfg(feature = "linux")]
             Command::Agent(arguments) => commands::agent::run(*arguments),
+            #[cfg(feature = "linux")]
             Command::Server(arguments) => commands::server::run(arguments),
+            #[cfg(feature = "linux")]
             Command::Cache(arguments) => commands::cache::run(arguments),
             Command::Compile(arguments) => commands::compile::run(&arguments),
             Command::EvalWorker => {
@@ -92,9 +100,22 @@ impl Cli {
     }
 }
 
+/// Replaces the error for a command that the client lacks, because "unrecognized" would suggest a typo.
+fn explain_linux_only(error: clap::Error) -> clap::Error {
+    const LINUX_ONLY: [&str; 10] =
+        ["agent", "cache", "dev", "keys", "machine", "recover", "restore", "security", "serve", "server"];
+    match error.get(ContextKind::InvalidSubcommand).map(ToString::to_string) {
+        Some(name) if !cfg!(feature = "linux") && LINUX_ONLY.contains(&name.as_str()) => {
+            clap::Error::raw(error.kind(), format!("this icefield is only a client; `{name}` needs the Linux binary\n"))
+        }
+        _ => error,
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Init(commands::init::InitArgs),
+    #[cfg(feature = "linux")]
     Dev(commands::dev::DevArgs),
     Check(commands::check::CheckArgs),
     Docs(commands::docs::DocsArgs),
@@ -130,14 +151,19 @@ pub(crate) enum Command {
     Cluster(commands::cluster::ClusterAdminArgs),
     Node(commands::node::NodeArgs),
     Install(commands::install::InstallArgs),
+    #[cfg(feature = "linux")]
     Machine(Box<commands::machine::MachineArgs>),
+    #[cfg(feature = "linux")]
     Agent(Box<commands::agent::AgentArgs>),
+    #[cfg(feature = "linux")]
     Server(commands::server::ServerArgs),
+    #[cfg(feature = "linux")]
     Cache(commands::cache::CacheArgs),
     Compile(commands::compile::CompileArgs),
     /// Evaluates a .star file for another process
     #[command(hide = true)]
     EvalWorker,
+    #[cfg(feature = "linux")]
     #[command(hide = true)]
     Proxy(commands::proxy::ProxyArgs),
 }

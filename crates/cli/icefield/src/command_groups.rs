@@ -31,15 +31,16 @@ pub(crate) fn group_commands_in_help(program: Command) -> Command {
     let (detailed, compact) = GROUPS.split_at(DETAILED_GROUPS);
     for &(title, names) in detailed {
         let _ = writeln!(template, "{header}{title}:{header:#}");
-        for name in names {
-            let about = program.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map(ToString::to_string).unwrap_or_default();
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+            let name = command.get_name();
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             let _ = writeln!(template, "  {literal}{name:<width$}{literal:#}  {about}");
         }
         template.push('\n');
     }
     for (title, names) in compact {
         let title = format!("{title}:");
+        let names: Vec<&str> = names.iter().copied().filter(|name| program.find_subcommand(name).is_some()).collect();
         let _ = writeln!(template, "{header}{title:<width$}{header:#}    {literal}{}{literal:#}", names.join(", "));
     }
     let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");

@@ -9,6 +9,7 @@ use icefield_command::CommandError;
 pub use icefield_command::client::{Connector, NO_WAIT, checked, is_dev_cluster, public_http};
 use icefield_command::environment::variable;
 pub use icefield_command::environment::{ca_bundle_path, now, runtime};
+#[cfg(feature = "linux")]
 use icefield_dev_cluster::Registry;
 use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
 use icefield_spec::Timestamp;
@@ -33,6 +34,7 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
     if !cluster.server.is_empty() {
         return client_for(&cluster.server).map(Some);
     }
+    #[cfg(feature = "linux")]
     if let Some(running) = Registry::open()?.only_running()? {
         return Ok(Some(running.client()));
     }
@@ -40,6 +42,7 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
 }
 
 /// True if the selected cluster is one that `icefield dev` runs from `file`.
+#[cfg(feature = "linux")]
 pub(crate) fn is_dev_source(cluster: &ClusterArgs, file: &Path) -> Result<bool, CommandError> {
     let client = require(cluster)?;
     if !is_dev_cluster(&client) {
@@ -52,6 +55,11 @@ pub(crate) fn is_dev_source(cluster: &ClusterArgs, file: &Path) -> Result<bool, 
         .any(|running| running.file == file && running.urls().iter().any(|url| servers.contains(url))))
 }
 
+#[cfg(not(feature = "linux"))]
+pub(crate) const fn is_dev_source(_: &ClusterArgs, _: &Path) -> Result<bool, CommandError> {
+    Ok(false)
+}
+
 impl Connector for ClusterArgs {
     fn connect(&self) -> Result<Option<Client>, CommandError> {
         find(self)
@@ -61,6 +69,10 @@ impl Connector for ClusterArgs {
 /// Returns the client that [`find`] returns, or an error if there is none.
 pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     find(cluster)?.ok_or_else(|| {
+        if !cfg!(feature = "linux") {
+            return CommandError::new("you are not logged in to a cluster")
+                .hint("use `icefield login URL`, or --server URL with ICEFIELD_TOKEN");
+        }
         CommandError::new("no cluster is running locally, and you are not logged in to one")
             .hint("start one with `icefield dev FILE`; for a remote cluster, use `icefield login URL`, or --server URL with ICEFIELD_TOKEN")
     })
@@ -125,17 +137,19 @@ pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
 
 /// Returns the token of a plain HTTP cluster: that of this user's dev cluster if it has one of these URLs, else the one in
 /// `ICEFIELD_TOKEN`; `None` if there is neither.
+#[cfg_attr(not(feature = "linux"), expect(unused_variables, reason = "a client has no dev clusters"))]
 pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, CommandError> {
-    let is_named = |known: &String| urls.iter().any(|url| url.replace("//localhost:", "//127.0.0.1:") == *known);
-    let own = Registry::open()?.running().into_iter().find(|running| running.urls().iter().any(is_named));
-    match (own, variable("ICEFIELD_TOKEN")) {
-        (Some(running), _) => Ok(running.token()),
-        (None, Some(text)) => text.to_string_lossy().parse().map(Some).map_err(|_| {
-            CommandError::new("the token in ICEFIELD_TOKEN is not for a plain HTTP cluster")
-                .hint("use https:// server URLs; the token is not sent without TLS")
-        }),
-        (None, None) => Ok(None),
+    #[cfg(feature = "linux")]
+    for running in Registry::open()?.running() {
+        if urls.iter().any(|url| running.urls().contains(&url.replace("//localhost:", "//127.0.0.1:"))) {
+            return Ok(running.token());
+        }
     }
+    let Some(text) = variable("ICEFIELD_TOKEN") else { return Ok(None) };
+    text.to_string_lossy().parse().map(Some).map_err(|_| {
+        CommandError::new("the token in ICEFIELD_TOKEN is not for a plain HTTP cluster")
+            .hint("use https:// server URLs; the token is not sent without TLS")
+    })
 }
 
 /// Reads the token of a plain HTTP cluster from a file.

@@ -5,6 +5,10 @@
 //!
 //! The public items are what add-ons need to behave like built-in commands; see [`addon`]. They are released together with the
 //! add-ons in this repository, and are not a stable interface.
+//!
+//! Without the feature `linux`, this is only the client, which also builds for macOS.
+
+#![cfg_attr(not(feature = "linux"), expect(dead_code, reason = "shared modules have items for the omitted commands"))]
 
 pub mod addon;
 pub mod args;
@@ -15,11 +19,14 @@ mod commands;
 mod compose;
 pub mod connect;
 pub mod daemon;
+#[cfg(feature = "linux")]
 mod dev;
 pub mod environment;
 mod event_filter;
+#[cfg(feature = "linux")]
 mod hardening;
 mod login_file;
+#[cfg(feature = "linux")]
 pub mod open_files;
 mod outage;
 pub mod output;
@@ -31,6 +38,7 @@ mod selection;
 mod source;
 mod stdin;
 mod system_changes;
+#[cfg(feature = "linux")]
 mod uploaded_files;
 
 use std::process::ExitCode;
@@ -49,6 +57,7 @@ pub fn main() -> ExitCode {
     // worker: every replica with templates gets one.
     let mut arguments = std::env::args_os().skip(1);
     match arguments.next() {
+        #[cfg(feature = "linux")]
         Some(first) if first == *"shim" => return exit_code(icefield_agent::shim_main(arguments)),
         Some(first) if first == *TEMPLATE_WORKER => {
             return exit_code(icefield_template::worker_main(std::io::stdin().lock(), &mut std::io::stdout().lock()));
@@ -57,6 +66,7 @@ pub fn main() -> ExitCode {
             let result = icefield_registry::worker_main(std::io::stdin().lock(), std::io::stdout().lock());
             return finish(result.map(|()| 0).map_err(Into::into));
         }
+        #[cfg(feature = "linux")]
         Some(first) if first == *icefield_gitops::Sandbox::ENTRY => {
             return finish(Err(icefield_gitops::enter_sandbox(arguments).into()));
         }

@@ -1,13 +1,11 @@
 //! The standard input as the source `-`. It is kept in memory, because its content decides whether an add-on must read it.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::process::Stdio;
 use std::sync::OnceLock;
 
 use icefield_command::CommandError;
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::platform::MAX_INPUT_SIZE;
 
@@ -29,7 +27,10 @@ pub(crate) fn text() -> Result<&'static str, CommandError> {
 /// Returns a copy of the input for another process; `None` if [`text`] has not consumed it.
 pub(crate) fn replay() -> io::Result<Option<Stdio>> {
     let Some(text) = TEXT.get() else { return Ok(None) };
-    let file = File::from(memfd_create("stdin", MemfdFlags::CLOEXEC)?);
+    #[cfg(target_os = "linux")]
+    let file = std::fs::File::from(rustix::fs::memfd_create("stdin", rustix::fs::MemfdFlags::CLOEXEC)?);
+    #[cfg(not(target_os = "linux"))]
+    let file = tempfile::tempfile()?;
     file.write_all_at(text.as_bytes(), 0)?;
     Ok(Some(file.into()))
 }

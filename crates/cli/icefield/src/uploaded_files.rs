@@ -5,7 +5,7 @@ use std::process::Command;
 
 use icefield_api::{EvaluateRequest, EvaluateResponse};
 use icefield_command::CommandError;
-use icefield_gitops::team_context;
+use icefield_lang::TeamContext;
 use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
 use icefield_spec::Spec;
 
@@ -29,7 +29,10 @@ fn try_evaluate(
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");
-    let team = stack.map(|name| team_context(&name, applied_spec.ok_or_else(no_fleet)?)).transpose()?;
+    let team = match stack {
+        Some(name) => Some(TeamContext::new(&name, applied_spec.ok_or_else(no_fleet)?)?),
+        None => None,
+    };
     let directory = tempfile::tempdir()?;
     files.iter().try_for_each(|(name, text)| fs::write(directory.path().join(name), text))?;
     let is_team = team.is_some();

@@ -6,8 +6,8 @@ use std::io::{self, BufRead, Read, Write};
 use tar::{Archive, Builder, EntryType, Header};
 
 use crate::entry::{EntryReader, Item};
-use crate::exact::records;
 use crate::extract::LimitedReader;
+use crate::records;
 
 /// The maximum number of files in a layer.
 const MAX_FILES: usize = 2_000_000;

@@ -9,16 +9,22 @@
 //! [`Mirror`] and [`MirrorSender`] make an exact copy incrementally, so that the writers must pause only for the last changes.
 
 mod entry;
+#[cfg(target_os = "linux")]
 mod exact;
 mod extract;
 mod layer;
+#[cfg(target_os = "linux")]
 mod mirror;
 mod pack;
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only exact copies read records"))]
+mod records;
 mod unpack;
 
+#[cfg(target_os = "linux")]
 pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, reflink_tree, unpack_exactly};
 pub use extract::{extract, extract_files};
 pub use layer::clean_layer;
+#[cfg(target_os = "linux")]
 pub use mirror::{Mirror, MirrorReceiver, MirrorRecord, MirrorSender, RecordReader, RecordWriter};
 pub use pack::pack;
 pub use unpack::{UnpackError, Unpacked, unpack};

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, fchmod, futimens, mkdirat, openat, renameat,
+    AtFlags, CWD, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT, fchmod, futimens, mkdirat, openat, renameat,
     symlinkat, unlinkat,
 };
 use rustix::io::Errno;
@@ -125,7 +125,7 @@ impl Attributes {
     fn of<R: Read>(item: &Item<'_, R>) -> Self {
         let header = item.content.header();
         let modified = header.mtime().ok().and_then(|time| i64::try_from(time).ok()).unwrap_or(0);
-        Self { mode: Mode::from_raw_mode(header.mode().unwrap_or(0o644) & 0o777), modified }
+        Self { mode: Mode::from_raw_mode((header.mode().unwrap_or(0o644) & 0o777) as RawMode), modified }
     }
 
     fn apply(self, to: &OwnedFd) -> io::Result<()> {

@@ -78,10 +78,14 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     runtime.map_err(|error| CommandError::caused_by("cannot start the async runtime", &error))
 }
 
-/// Returns the path of the system CA bundle. Nix searches the same locations.
+/// Returns the path of the system CA bundle. Nix reads the same variables.
 pub fn ca_bundle_path() -> PathBuf {
+    /// The locations on Debian and NixOS, on Fedora, and on macOS.
+    const DEFAULTS: [&str; 3] =
+        ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
-    found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
+    let installed = || DEFAULTS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(DEFAULTS[0]);
+    found.map_or_else(|| installed().into(), PathBuf::from)
 }
 
 /// Returns `NIX_PATH`, even if it is empty: Nix then searches nowhere, instead of in its default path.

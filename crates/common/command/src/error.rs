@@ -30,6 +30,13 @@ impl CommandError {
         Self::new("")
     }
 
+    /// Creates an error from a text whose first line is the message, and whose other lines are causes.
+    pub fn from_lines(text: &impl ToString) -> Self {
+        let text = text.to_string();
+        let (message, causes) = text.split_once('\n').unwrap_or((&text, ""));
+        causes.lines().fold(Self::new(message), Self::cause)
+    }
+
     /// Creates an error with a message and the source chain of `cause`.
     pub fn caused_by(message: impl Into<String>, cause: &dyn Error) -> Self {
         let mut error = Self::new(message);

@@ -3,12 +3,20 @@
 //! The content goes to a temporary file beside the target, which is then renamed. For durability, the file is flushed before the
 //! rename and its directory after it (Pillai et al., "All File Systems Are Not Created Equal", 2014).
 
+#[cfg(any(test, not(target_os = "linux")))]
+mod trusted;
+#[cfg(target_os = "linux")]
 pub mod untrusted;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+
+#[cfg(not(target_os = "linux"))]
+pub use trusted::remove_tree;
+#[cfg(target_os = "linux")]
+pub use untrusted::remove_tree;
 
 /// The durability guarantee of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,19 +2,15 @@ use std::io;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde::Serialize;
 
 use crate::WorkerError;
 use crate::pipes::Pipes;
 
-/// The address space that a process needs before it starts to compute, in bytes: for its code, libraries and buffers.
-const OVERHEAD: u64 = 128 << 20;
-
 /// The limits of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The memory limit in bytes, on top of the executable's baseline.
+    /// The memory limit in bytes, on top of the executable's baseline. Only Linux enforces it.
     pub memory: u64,
     /// The timeout from the first request to the last response. It also limits CPU time, rounded down to whole seconds, so that an orphaned
     /// worker still terminates.
@@ -56,7 +52,12 @@ pub fn run_worker<Q: Serialize>(
 }
 
 /// Sets the limits that the kernel enforces.
+#[cfg(target_os = "linux")]
 fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+    /// The address space that a process needs before it starts to compute, in bytes: for its code, libraries and buffers.
+    const OVERHEAD: u64 = 128 << 20;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     let seconds = limits.time.as_secs().clamp(1, 1 << 20);
     // The program's file counts as address space, and an unoptimised one is larger than `OVERHEAD`.
@@ -75,6 +76,12 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
         let limit = Rlimit { current: Some(soft.min(max)), maximum: Some(soft.saturating_add(grace).min(max)) };
         prlimit(Some(pid), resource, limit)?;
     }
+    Ok(())
+}
+
+/// Other systems cannot set the limits of another process. The timeout and the output limit still apply.
+#[cfg(not(target_os = "linux"))]
+fn restrict(_: &Child, _: &Limits) -> io::Result<()> {
     Ok(())
 }
 

@@ -26,6 +26,8 @@ pub struct BuildOptions {
     pub nixpkgs: Option<String>,
     /// The `icefield` binary to put into systems and images; by default the running one.
     pub program: Option<PathBuf>,
+    /// True if the running binary has no agent, and so is no default for `program`.
+    pub is_client: bool,
     /// Remote builders, in the format of `nix --builders`.
     pub builder: Vec<String>,
     /// The URL of the store that gets the results, instead of the cluster's cache.
@@ -134,6 +136,7 @@ impl BuildOptions {
             nix,
             nixpkgs: None,
             program: None,
+            is_client: false,
             builder: Vec::new(),
             cache: None,
             key: None,
@@ -237,9 +240,9 @@ impl BuildOptions {
         Ok(BuildOutput { watched, ..builds })
     }
 
-    /// Returns the icefield binary to embed in systems and images.
-    pub fn program(&self) -> PathBuf {
-        self.program.clone().unwrap_or_else(|| own_binary().into())
+    /// Returns the icefield binary to embed in systems and images; `None` if a client was given none.
+    pub fn program(&self) -> Option<PathBuf> {
+        self.program.clone().or_else(|| (!self.is_client).then(|| own_binary().into()))
     }
 
     /// Returns the settings for evaluating the Nix expressions of `scope`.

@@ -92,7 +92,8 @@ impl ImageOptions {
                 "give it base = \"std\", and declare base(\"std\") for NixOS or base(\"std\", root = \"debian.tar\")",
             )
         })?;
-        let program = self.build.program();
+        let program =
+            self.build.program().ok_or_else(|| CommandError::new("an image needs a Linux binary; pass --program"))?;
         let name = format!("{pool}-{format}");
         match &base.1.root {
             Some(_) if self.build.evaluate_only => {

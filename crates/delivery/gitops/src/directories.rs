@@ -1,13 +1,12 @@
 //! The endpoint's working directory. It holds only caches and temporary files, so it needs no backup.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use data_encoding::HEXLOWER;
 use icefield_spec::{Name, RepositoryName, StackName};
 
 use crate::PushError;
@@ -102,18 +101,4 @@ pub fn remove_tree(directory: &Path) {
     if let Err(error) = icefield_fs::untrusted::remove_tree(directory) {
         tracing::warn!(%error, directory = %directory.display(), "cannot remove a directory");
     }
-}
-
-/// Returns 32 random hexadecimal digits.
-///
-/// # Errors
-/// The system random number generator fails.
-pub fn random_hex() -> io::Result<String> {
-    Ok(HEXLOWER.encode(&random::<16>()?))
-}
-
-pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(bytes)
 }

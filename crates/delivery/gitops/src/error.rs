@@ -44,11 +44,7 @@ impl From<PushError> for CommandError {
     fn from(error: PushError) -> Self {
         match error {
             PushError::Cluster(error) => error.into(),
-            other => {
-                let text = other.to_string();
-                let (message, causes) = text.split_once('\n').unwrap_or((&text, ""));
-                causes.lines().fold(Self::new(message), Self::cause)
-            }
+            other => Self::from_lines(&other),
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use icefield_compose::compose::{ProjectEntry, ProjectFiles};
+use icefield_compose::starlark::quote;
 use icefield_spec::{Bytes, Cpu, Microvm, Name, PushPolicy, Retention, Unit, VolumeSource};
 use serde::Deserialize;
 
 use crate::PushError;
-use crate::propose::quote;
 
 /// The file beside `flake.nix` with the owner's settings, by configuration. It is not a flake output, because a push is evaluated
 /// without a network, and so without the flake's inputs.

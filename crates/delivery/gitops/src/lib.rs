@@ -15,7 +15,6 @@
 //! | `fetcher` | sandboxed access to other git servers |
 //! | `remote` | GitOps fetches, signature verification, and commits for review |
 //! | `sandbox/` | bubblewrap, and build resource limits |
-//! | `propose` | generates `icefield.star` for a repository that has none |
 //! | `pipeline/` | build, plan, apply and rollback of a commit; the sync of a GitOps source |
 //!
 //! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
@@ -46,7 +45,6 @@ pub mod fuzz;
 mod git;
 mod objects;
 mod pipeline;
-mod propose;
 mod receive;
 mod remote;
 mod repository;
@@ -55,15 +53,14 @@ mod session;
 mod wire;
 
 pub use checkout::lfs::NO_LFS_SERVER;
-pub use directories::{Directories, random_hex, remove_tree};
+pub use directories::{Directories, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{
     BuildJob, BuildSettings, Evaluator, addresses, check_tools, describe_route, push, rollback, routes_of, run_build,
-    sync, team_context, unknown_stack,
+    sync, unknown_stack,
 };
-pub use propose::{Exposure, Proposal, propose, restart_warning};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use repository::{LockedRepository, stack_of};

@@ -13,7 +13,7 @@ use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
 use icefield_spec::{Name, RepositoryName, StackName, StorePath};
 
-use crate::directories::{random, remove_tree};
+use crate::directories::remove_tree;
 use crate::git::run;
 use crate::objects::{Objects, move_into_cache};
 use crate::{Lease, PushError, Session};
@@ -72,7 +72,7 @@ impl<'a> LockedRepository<'a> {
     /// The cluster rejects the request, or the session is stopped meanwhile.
     pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
         // Use 53 bits, because some JSON parsers cannot represent larger integers.
-        let ticket = u64::from_le_bytes(random()?) >> 11;
+        let ticket = u64::from_le_bytes(icefield_pki::random_bytes()?) >> 11;
         let change = RepositoryChange { ticket, step: RepositoryStep::Enter };
         let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
         let client = session.client.clone();

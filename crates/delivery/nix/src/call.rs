@@ -8,11 +8,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use icefield_spec::Bytes;
-use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::NixError;
 use crate::confinement::Confinement;
+use crate::kernel::memory_of;
 
 /// A subprocess invocation that returns its result on stdout and reports progress on stderr.
 pub(crate) struct Call<'a> {
@@ -153,7 +153,7 @@ impl<'a> Call<'a> {
                 && Instant::now() >= next_check
             {
                 next_check = Instant::now() + POLL_INTERVAL;
-                if memory_of(child) > confinement.memory {
+                if memory_of(child).is_some_and(|used| used > confinement.memory) {
                     // Skip the grace period, in which it could allocate gigabytes more.
                     child.kill()?;
                     return Ok(Outcome::OutOfMemory(confinement.memory));
@@ -258,13 +258,6 @@ fn create(path: &Path) -> Result<File, NixError> {
         std::fs::create_dir_all(directory).map_err(NixError::file("create", directory))?;
     }
     File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
-}
-
-/// Returns the memory usage of a process, including swap.
-fn memory_of(child: &Child) -> Bytes {
-    let status = Process::new(child.id().cast_signed()).and_then(|process| process.status());
-    let kibibytes = status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0));
-    Bytes::new(kibibytes << 10)
 }
 
 /// Sends SIGTERM, so that the process can stop its children, then SIGKILL after the grace period.

@@ -9,22 +9,15 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::mpsc::channel;
 
 use icefield_spec::Bytes;
-use landlock::{
-    ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, Scope, path_beneath_rules,
-};
-use procfs::{Current as _, Meminfo};
 use rustix::fs::{Access, access};
-use rustix::process::{Signal, set_parent_process_death_signal};
 use tempfile::TempDir;
 
-use crate::settings;
-use crate::{NixConfig, NixError};
+use crate::{NixConfig, NixError, kernel, settings};
 
 /// The files that Nix, git and ssh read to start and to reach networks. `/etc` and `/proc` have secrets, so they are not listed whole.
 const SYSTEM_PATHS: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urandom /proc/cpuinfo /proc/meminfo /proc/stat \
@@ -97,22 +90,22 @@ impl Confinement {
             None => vec![own.join("nix.conf")],
         };
         let settings = settings::inline_config(&files) + &env::var("NIX_CONFIG").unwrap_or_default();
-        let memory = Meminfo::current().map_or(MAX_MEMORY, |machine| MAX_MEMORY.min(machine.mem_total / 4 * 3));
+        let memory = kernel::total_memory().map_or(MAX_MEMORY, |total| MAX_MEMORY.min(total / 4 * 3));
         Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }
 
     /// Spawns the confined process and passes it to `supervise`. It is killed when that returns or this process exits. Without Landlock
-    /// (before Linux 5.13), file access is unrestricted.
+    /// (before Linux 5.13, and on macOS), file access is unrestricted.
     pub(crate) fn run<T>(&self, mut command: Command, supervise: impl FnOnce(Child) -> T) -> io::Result<T> {
         self.set_variables(&mut command)?;
-        kill_on_parent_death(&mut command);
+        kernel::kill_on_parent_death(&mut command);
         std::thread::scope(|scope| {
             let (sender, started) = channel();
             let (_following, ended) = channel::<()>();
             // Landlock restricts the calling thread irreversibly, so use a dedicated one. Child processes inherit the restrictions.
             scope.spawn(move || {
-                let _ =
-                    sender.send(self.restrict_this_thread().map_err(io::Error::other).and_then(|()| command.spawn()));
+                let restricted = kernel::restrict_this_thread(&self.readable, &self.writable);
+                let _ = sender.send(restricted.and_then(|()| command.spawn()));
                 let _ = ended.recv();
             });
             let child = started.recv().map_err(io::Error::other)??;
@@ -138,14 +131,6 @@ impl Confinement {
         }
         Ok(())
     }
-
-    fn restrict_this_thread(&self) -> Result<(), landlock::RulesetError> {
-        let read = AccessFs::from_read(ABI::V3);
-        let all = AccessFs::from_all(ABI::V3);
-        let rules = Ruleset::default().handle_access(all)?.scope(Scope::from_all(ABI::V6))?.create()?;
-        let rules = rules.add_rules(path_beneath_rules(&self.readable, read))?;
-        rules.add_rules(path_beneath_rules(&self.writable, all))?.restrict_self().map(drop)
-    }
 }
 
 /// Removes all environment variables that Nix does not need, including tokens. Without a daemon, a build can read any of them
@@ -158,13 +143,6 @@ pub(crate) fn scrub_environment(command: &mut Command) {
     let settings = env::var("NIX_CONFIG").unwrap_or_default();
     let harmless: Vec<&str> = settings.lines().filter(|line| !line.contains("access-tokens")).collect();
     command.env("NIX_CONFIG", harmless.join("\n"));
-}
-
-/// Sets the parent-death signal, so that the process is killed when the spawning thread exits. A CPU-bound Nix ignores other signals.
-#[expect(unsafe_code, reason = "the parent-death signal can only be set by the child process")]
-fn kill_on_parent_death(command: &mut Command) {
-    // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
-    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
 }
 
 fn xdg_directory((variable, default): (&str, &str)) -> PathBuf {

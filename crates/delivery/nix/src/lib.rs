@@ -19,6 +19,9 @@ mod evaluation;
 mod expression;
 mod fetchers;
 mod inputs;
+#[cfg_attr(target_os = "linux", path = "kernel/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "kernel/other.rs")]
+mod kernel;
 mod lock_file;
 mod nix;
 mod reference;

@@ -14,8 +14,8 @@ pub struct Scope {
     pub nixpkgs: Option<String>,
     /// The revisions of remote flakes. Others are resolved, and returned in [`crate::Targets::lock`].
     pub lock: LockFile,
-    /// The `icefield` binary for bases and images.
-    pub program: PathBuf,
+    /// The `icefield` binary for bases and images. Without one, they must set `services.icefield.package`.
+    pub program: Option<PathBuf>,
     /// Nix's search path (`NIX_PATH`), if there is one.
     pub search_path: Option<String>,
     /// True to build bases as well as services.

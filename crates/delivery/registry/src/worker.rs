@@ -10,7 +10,6 @@ use icefield_api::RegistryLogin;
 use oci_client::client::{ClientConfig, ClientProtocol};
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference, RegistryOperation, manifest};
-use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 
 use crate::{Endpoint, RegistryError};
@@ -61,7 +60,8 @@ enum Response {
 /// The process cannot be set up, or its pipes fail. A registry's errors are part of the result.
 pub fn worker_main(input: impl Read, mut output: impl Write) -> io::Result<()> {
     // A download uses too little CPU time for that limit to stop an orphaned worker.
-    set_parent_process_death_signal(Some(Signal::KILL))?;
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let request: Request = serde_json::from_reader(input)?;

@@ -9,6 +9,7 @@ pub mod drain;
 pub mod join;
 mod known_cluster;
 pub mod kubernetes;
+#[cfg(target_os = "linux")]
 pub mod local;
 pub mod ssh_keys;
 pub mod upgrade;

@@ -20,10 +20,12 @@
 //! - **image**: the file system of a container, whose layers the cluster stores as packages; also the disk that all machines of a pool
 //!   boot.
 
+#[cfg(target_os = "linux")]
 pub mod boot;
 pub mod image;
 pub mod install;
 pub mod kubernetes;
+#[cfg(target_os = "linux")]
 pub mod local;
 pub mod seed;
 mod system;

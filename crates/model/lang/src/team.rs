@@ -1,3 +1,5 @@
+use std::io;
+
 use icefield_infra::Infrastructure;
 use icefield_spec::{Name, Spec, StackName};
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,17 @@ pub struct TeamContext {
 }
 
 impl TeamContext {
+    /// Creates the context of `stack` in a cluster with the spec `applied`.
+    ///
+    /// # Errors
+    /// The name of the stack's namespace would be too long.
+    pub fn new(stack: &StackName, applied: Spec) -> io::Result<Self> {
+        let namespace = stack
+            .namespace()
+            .map_err(|error| io::Error::other(format!("cannot derive a namespace for stack {stack}: {error}")))?;
+        Ok(Self { stack: stack.clone(), namespace, applied })
+    }
+
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn merged_spec(&self, file: &Spec) -> Spec {
         self.applied.clone().with_stack(Some(&self.stack), file.clone().into_workloads())

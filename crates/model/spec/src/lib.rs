@@ -53,7 +53,7 @@ pub use network::discovery::{DOMAIN, FixedPorts};
 pub use network::floating_ip::FloatingIp;
 pub use network::gateway::{Gateway, GatewayTls};
 pub use network::gateway_report::{GatewayReport, RoutedRequests};
-pub use network::host::{CLOUD_METADATA_NETWORKS, Host, InvalidHost};
+pub use network::host::{CLOUD_METADATA_NETWORKS, Host, InvalidHost, is_public};
 pub use network::ingress::{Ingress, RouteRejection, RouteSecret, ServiceRoute};
 pub use network::mesh::{Allow, DeniedCall, Mesh, MeshTarget, Permission};
 pub use network::mesh_config::{Flow, LocalService, MeshAddresses, MeshConfig, MeshReport};

@@ -52,7 +52,7 @@ pub use error::AgentError;
 pub use exchange::ExchangeConfig;
 pub use format::check_format;
 pub use generation::accept_any_generation;
-pub use host::{FIREWALL_TABLE, HostConfig, is_public};
+pub use host::{FIREWALL_TABLE, HostConfig};
 pub use icefield_nix::{NixConfig, Sources};
 pub use icefield_runtime::accounts::{SERVICE_UIDS, ServiceUsers};
 pub use icefield_runtime::driver::GuestConfig;

@@ -13,7 +13,6 @@ use icefield_spec::{Millis, Spec};
 use super::builders::BuildersArgs;
 use crate::args::ClusterArgs;
 use crate::build_view::BuildView;
-use crate::commands::cache::source::public_key;
 use crate::login_file::LoginFile;
 
 /// The options for Nix builds and container images.
@@ -80,6 +79,7 @@ impl BuildArgs {
         BuildOptions {
             nixpkgs,
             program,
+            is_client: !cfg!(feature = "linux"),
             builder,
             cache,
             key,
@@ -123,7 +123,7 @@ pub(crate) struct ImageBuildArgs {
     #[command(flatten)]
     pub(crate) build: BuildArgs,
     /// Trust root file system images from --cache that are signed by this key (NAME:BASE64), in addition to --key; may be repeated
-    #[arg(long, value_name = "KEY", value_parser = public_key, requires = "cache")]
+    #[arg(long, value_name = "KEY", requires = "cache")]
     trusted_key: Vec<PublicKey>,
 }
 

@@ -7,8 +7,8 @@ use icefield_build::Scope;
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
-use icefield_gitops::team_context;
 use icefield_infra::Infrastructure;
+use icefield_lang::TeamContext;
 use icefield_spec::{Base, ServiceName, Spec};
 
 use super::build::BuildArgs;
@@ -102,7 +102,7 @@ impl DesiredSpecArgs {
                     let fleet = initial_fleet(&client, stack.name.team(), &source).await?;
                     Ok(prerequisites.fleet.insert(fleet).clone())
                 })?;
-                let team = team_context(&stack.name, applied)?;
+                let team = TeamContext::new(&stack.name, applied)?;
                 prerequisites.namespace = Some(team.namespace.clone());
                 source = source.with_team(Some(team));
                 // Releases show their variables, and those of a Compose project may be the values of secrets.

@@ -2,8 +2,10 @@
 
 pub(crate) mod build;
 pub(crate) mod builders;
+#[cfg(feature = "linux")]
 pub(crate) mod clock;
 pub(crate) mod desired_spec;
+#[cfg(feature = "linux")]
 pub(crate) mod guest;
 pub(crate) mod solver;
 pub(crate) mod time;

@@ -88,7 +88,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
             }
             .map(|()| 0);
         };
-        let secret = icefield_gitops::random_hex()?;
+        let secret = icefield_pki::random_hex()?;
         let source = arguments.source(url, &secret)?;
         let followed = source.describe_ref();
         let request = GitopsSourceRequest { stack, source: Some(source) };

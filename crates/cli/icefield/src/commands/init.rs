@@ -6,8 +6,8 @@ use clap::Args;
 use icefield_command::paint::style;
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::FILE_NAMES;
+use icefield_compose::propose::{Exposure, Proposal, propose, restart_warning};
 use icefield_compose::starlark::valid_name;
-use icefield_gitops::{Exposure, Proposal, propose, restart_warning};
 use icefield_spec::RepositoryName;
 
 use super::import;
@@ -45,7 +45,8 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
             .map_err(|error| CommandError::caused_by("cannot name the project", &error).hint("pass --name"))?,
     };
     let files = ComposeDirectory::confined(directory.clone());
-    let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route, None)?;
+    let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route, None)
+        .map_err(|error| CommandError::from_lines(&error))?;
     let Proposal::Application { found, starlark, mut warnings } = proposal else {
         output::line("found NixOS hosts, which become nodes; to push them as virtual machines, you need no file")?;
         return import::hosts_of_flake(&directory, &file);

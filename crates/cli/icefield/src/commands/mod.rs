@@ -1,16 +1,19 @@
 //! One module for each subcommand.
 
+#[cfg(feature = "linux")]
 pub(crate) mod agent;
 pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod build;
+#[cfg(feature = "linux")]
 pub(crate) mod cache;
 pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod compile;
 pub(crate) mod completions;
 pub(crate) mod dashboard;
+#[cfg(feature = "linux")]
 pub(crate) mod dev;
 pub(crate) mod docs;
 pub(crate) mod events;
@@ -26,15 +29,18 @@ pub(crate) mod lock;
 pub(crate) mod login;
 pub(crate) mod logs;
 pub(crate) mod lsp;
+#[cfg(feature = "linux")]
 pub(crate) mod machine;
 pub(crate) mod naming;
 pub(crate) mod node;
 pub(crate) mod plan;
+#[cfg(feature = "linux")]
 pub(crate) mod proxy;
 pub(crate) mod replica;
 pub(crate) mod rollout;
 pub(crate) mod route;
 pub(crate) mod secret;
+#[cfg(feature = "linux")]
 pub(crate) mod server;
 pub(crate) mod service;
 pub(crate) mod stack;

@@ -4,6 +4,7 @@ use icefield_api::{AuditEntry, CaStatus, JoinTokenStatus, Role, UserTokenStatus}
 use icefield_spec::{Millis, Spec, SystemUser, Timestamp, Unit};
 
 use super::{Finding, Outcome};
+use crate::commands::install::hosting::DEPLOYER;
 
 const DAY: Millis = Millis::new(24 * 3_600_000);
 
@@ -32,9 +33,6 @@ pub(crate) struct ClusterFacts {
     /// True if the status shows that the recovery key was exported. It does so only for a cluster with a backup target.
     pub(crate) is_key_exported: bool,
 }
-
-/// The user to whom `icefield install --domain` gives the operator's SSH keys.
-pub(crate) const DEPLOYER: &str = "deployer";
 
 /// Checks a cluster at `now`.
 pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {

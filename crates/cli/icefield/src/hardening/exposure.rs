@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use icefield_agent::{FIREWALL_TABLE, SERVICE_UIDS, is_public};
+use icefield_agent::{FIREWALL_TABLE, SERVICE_UIDS};
 use icefield_provision::install::{AGENT_PORT, GIT_PORT, SERVER_PORT, Unit};
+use icefield_spec::is_public;
 use procfs::net::TcpState;
 use serde_json::Value;
 

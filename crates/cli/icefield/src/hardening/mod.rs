@@ -10,7 +10,7 @@ mod finding;
 mod program;
 mod programs;
 
-pub(crate) use cluster::{ClusterFacts, DEPLOYER, check as check_cluster};
+pub(crate) use cluster::{ClusterFacts, check as check_cluster};
 pub(crate) use exposure::Exposure;
 pub(crate) use files::check as check_files;
 pub(crate) use finding::{Finding, Outcome};

@@ -13,6 +13,7 @@ mod event;
 mod explanation;
 mod generation_diff;
 mod git;
+#[cfg(feature = "linux")]
 mod hardening;
 mod jobs;
 mod live;
@@ -51,6 +52,7 @@ pub(crate) use event::{event, history, is_same_day};
 pub use explanation::explanation;
 pub(crate) use generation_diff::{generation_diff, version_changes};
 pub(crate) use git::{gitops_sources, repositories, stacks};
+#[cfg(feature = "linux")]
 pub(crate) use hardening::hardening;
 pub use icefield_command::format::{count, size, time};
 pub(crate) use icefield_fleet::drain::drain_remaining;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use blake3::{Hash, Hasher};
 use tar::{Builder, Entry, EntryType, Header};
 
-use super::records::{self, Records, TAR_BLOCK_BYTES};
+use crate::records::{self, Records, TAR_BLOCK_BYTES};
 
 /// The prefix of the checksum comment.
 const COMMENT_PREFIX: &str = "icefield blake3 ";

@@ -5,7 +5,6 @@
 mod attributes;
 mod checksum;
 mod pack;
-pub(crate) mod records;
 mod reflink;
 #[cfg(test)]
 pub(crate) mod tests;

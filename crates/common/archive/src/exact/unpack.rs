@@ -12,8 +12,8 @@ use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
 
 use super::checksum::{ChecksumReader, ReadState, read_checksum};
-use super::records::Records;
 use super::{CONTENT_KEY, attributes};
+use crate::records::Records;
 
 /// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.
 const MAX_DIRECTORY_PATH_BYTES: usize = 256 << 20;

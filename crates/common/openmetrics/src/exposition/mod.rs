@@ -138,6 +138,7 @@ macro_rules! word {
 use word;
 
 /// Reads the resource usage of the current process.
+#[cfg(target_os = "linux")]
 pub fn own_process() -> ProcessCounters {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
     stat.map_or_else(
@@ -147,4 +148,10 @@ pub fn own_process() -> ProcessCounters {
             memory: stat.rss * procfs::page_size(),
         },
     )
+}
+
+/// Returns zeros, because this system has no `/proc`.
+#[cfg(not(target_os = "linux"))]
+pub fn own_process() -> ProcessCounters {
+    ProcessCounters::default()
 }

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, getpid, test_kill_process};
 
 pub use self::gc::{GcOptions, GcReport};
 pub(crate) use self::stamp::FileStamp;
@@ -412,8 +413,8 @@ fn rename_if_exists(from: &Path, to: &Path) -> io::Result<()> {
 
 /// True if a temporary file belongs to another live process that is pushing into the same directory.
 fn is_owned_by_other_process(temp_file: &str) -> bool {
-    let process = temp_file.split('-').next().unwrap_or_default();
-    process != std::process::id().to_string() && Path::new("/proc").join(process).exists()
+    let pid = temp_file.split('-').next().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+    pid.is_some_and(|pid| pid != getpid() && test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
 }
 
 /// Fsyncs a directory.

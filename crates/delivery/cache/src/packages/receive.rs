@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_fs::untrusted::remove_tree;
+use icefield_fs::remove_tree;
 
 use super::{DISK_RESERVE_BYTES, MAX_PACKAGE_SIZE, Packages, info};
 use crate::compression::Compression;

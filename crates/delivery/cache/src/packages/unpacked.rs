@@ -2,7 +2,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use icefield_fs::untrusted::remove_tree;
+use icefield_fs::remove_tree;
 
 use super::unpack::unpack;
 
@@ -45,7 +45,8 @@ impl UnpackedPackages {
         let temp_file = self.temp_file(name);
         delete(&temp_file)?;
         let unpacked = unpack(nar, &temp_file).and_then(|()| {
-            // One `syncfs` is much faster than an `fsync` per file.
+            // One `syncfs` is much faster than an `fsync` per file. Only nodes need this to be durable.
+            #[cfg(target_os = "linux")]
             rustix::fs::syncfs(File::open(&temp_file)?)?;
             fs::rename(&temp_file, self.path(name))
         });

@@ -1,6 +1,5 @@
 use std::fs::File;
 use std::io;
-use std::io::IoSliceMut;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::pin::Pin;
@@ -9,7 +8,6 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 
@@ -100,9 +98,7 @@ impl FilePart {
         let wanted = usize::try_from(remaining).unwrap_or(CHUNK_SIZE).min(CHUNK_SIZE);
         if self.reading.is_none() {
             let mut chunk = self.buffers.take();
-            let read =
-                preadv2(&self.file, &mut [IoSliceMut::new(&mut chunk[..wanted])], self.at, ReadWriteFlags::NOWAIT);
-            match read {
+            match read_cached(&self.file, &mut chunk[..wanted], self.at) {
                 Ok(read) if read > 0 => {
                     self.at += read as u64;
                     return Poll::Ready(Ok(self.buffers.chunk(chunk, read)));
@@ -126,6 +122,17 @@ impl FilePart {
         self.at += chunk.len() as u64;
         Poll::Ready(Ok(chunk))
     }
+}
+
+/// Reads from the page cache, and fails rather than waiting for the disk.
+#[cfg(target_os = "linux")]
+fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    Ok(rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, rustix::io::ReadWriteFlags::NOWAIT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 impl hyper::body::Body for Body {

@@ -26,7 +26,7 @@ pub use self::rounds::run_sync_loop;
 pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
-use crate::{Directories, SessionRequest, Task, random_hex};
+use crate::{Directories, SessionRequest, Task};
 
 /// The maximum number of concurrent sessions, in total and per user.
 const MAX_SESSIONS: usize = 128;
@@ -124,7 +124,7 @@ impl Endpoint {
     ) -> io::Result<RunningSession> {
         let busy = || io::Error::other("too many sessions for this user or server; try again in a moment");
         let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
-        let id = random_hex()?;
+        let id = icefield_pki::random_hex()?;
         let span = session_span(&id, principal, &task);
         let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;

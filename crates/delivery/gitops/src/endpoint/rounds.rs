@@ -10,7 +10,6 @@ use icefield_spec::{Name, StackName};
 
 use super::{ConcurrencyLimit, Endpoint, Principal};
 use crate::Task;
-use crate::directories::random;
 
 /// The maximum number of concurrent syncs, in total and per team.
 const MAX_CONCURRENT_SYNCS: (usize, usize) = (12, 4);
@@ -44,7 +43,7 @@ async fn start_due(
     sources.sort_by_key(|status| status.due);
     for stack in sources.into_iter().map(|status| status.stack) {
         let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
-        let Ok(ticket) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
+        let Ok(ticket) = icefield_pki::random_bytes().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have claimed it first.
         if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), ticket }).await.is_err() {
             continue;

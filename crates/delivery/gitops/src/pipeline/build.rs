@@ -13,13 +13,15 @@ use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
 use icefield_command::client::{applied_spec, is_dev_cluster};
 use icefield_command::{CommandError, ROOT_FILE};
+use icefield_compose::propose::Exposure;
+use icefield_lang::TeamContext;
 use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{Image, ImageReference, Spec, StackName, StorePath};
 
 use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, EvaluationInput, VARIABLES, units};
 use super::{Pipeline, open_packages};
+use crate::Sandbox;
 use crate::checkout::Checkout;
-use crate::{Exposure, Sandbox, team_context};
 
 /// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
@@ -47,7 +49,7 @@ impl Pipeline<'_> {
         let (policy, team) = match commit.stack {
             None => (applied_spec.map(|spec| spec.push_policy()).unwrap_or_default(), None),
             Some(name) => {
-                applied_spec.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
+                applied_spec.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(TeamContext::new(name, spec)?)))))?
             }
         };
         let step = BuildStep::ListSharedPaths { team: team.clone(), variables: commit.variables.clone() };

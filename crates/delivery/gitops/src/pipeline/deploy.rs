@@ -9,6 +9,7 @@ use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
 use icefield_command::format::time;
 use icefield_command::paint::safe_for_terminal;
+use icefield_compose::propose::restart_warning;
 use icefield_spec::{Bytes, Spec, StackName, StorePath};
 
 use super::build::Commit;
@@ -17,9 +18,7 @@ use super::{Pipeline, open_packages};
 use crate::checkout::Checkout;
 use crate::fetcher::Fetcher;
 use crate::receive::DIRECTORY_VARIABLE;
-use crate::{
-    BuildSettings, Deploy, Deployer, Git, GitRequest, LockedRepository, PushError, Session, restart_warning, serve_git,
-};
+use crate::{BuildSettings, Deploy, Deployer, Git, GitRequest, LockedRepository, PushError, Session, serve_git};
 
 /// Serves a git request, deploying the branches that it pushes. Returns the exit code.
 pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 {

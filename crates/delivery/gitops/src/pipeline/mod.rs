@@ -15,8 +15,6 @@ use icefield_api::PlanReport;
 use icefield_build::BuildOptions;
 use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_lang::TeamContext;
-use icefield_spec::{Spec, StackName};
 
 pub use self::deploy::{push, rollback, unknown_stack};
 pub use self::rollout::addresses;
@@ -47,14 +45,6 @@ struct Pipeline<'a> {
     lease: &'a Lease,
     /// Prints a progress message to the deploying user.
     notify: &'a (dyn Fn(&str) + Sync),
-}
-
-/// Returns the evaluation context for the stack `name`.
-pub fn team_context(name: &StackName, applied: Spec) -> Result<TeamContext, CommandError> {
-    let namespace = name
-        .namespace()
-        .map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
-    Ok(TeamContext { stack: name.clone(), namespace, applied })
 }
 
 /// Checks that the tools every push needs are installed.

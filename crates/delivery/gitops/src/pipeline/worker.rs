@@ -13,13 +13,13 @@ use icefield_cluster::state::packages_of;
 use icefield_command::environment::{own_binary, path_in_repository};
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::ProjectFiles;
+use icefield_compose::propose::{Exposure, Proposal, propose};
 use icefield_lang::{Limits, Request, TeamContext, evaluate_isolated};
 use icefield_nix::{Nix, is_needed};
 use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, ServiceName, Spec, StorePath, Unit, Vmm};
 use serde::{Deserialize, Serialize};
 
 use crate::flake_machine::FlakeMachine;
-use crate::{Exposure, Proposal, propose};
 
 /// The binary cache directory under `/tmp` that closures are exported to.
 pub(super) const CLOSURES_DIR: &str = "closures";
@@ -171,7 +171,8 @@ fn evaluate(
     // The namespace of a new branch does not exist yet, and will inherit the team's quota.
     let namespaces = &team.applied.namespaces;
     let quota = namespaces.get(&team.namespace).or_else(|| namespaces.get(team.stack.team()));
-    let proposal = propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure, quota)?;
+    let proposal = propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure, quota)
+        .map_err(|error| CommandError::from_lines(&error))?;
     let text = match proposal {
         Proposal::Flake => {
             let name =

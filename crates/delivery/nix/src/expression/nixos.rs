@@ -107,7 +107,10 @@ impl Writer<'_> {
         if let Some(known) = &self.icefield_binary {
             return Ok(known.clone());
         }
-        let program = &self.scope.program;
+        let Some(program) = &self.scope.program else {
+            let reason = "this icefield is only a client: pass the Linux binary with --program, or set services.icefield.package";
+            return Ok(format!("{{ path = throw {}; system = null; }}", nix_string(reason)));
+        };
         let path = nix_string(&self.nix.add_file(program, "icefield")?);
         let mut header = [0; 20];
         let system = match File::open(program).and_then(|mut file| file.read_exact(&mut header)).map(|()| header) {

@@ -97,7 +97,7 @@ fn build_output_is_streamed() {
         directory: project.directory.path().join("shop"),
         nixpkgs: Some("x".into()),
         lock: Default::default(),
-        program: "/bin/true".into(),
+        program: Some("/bin/true".into()),
         search_path: None,
         bases: false,
         impure: false,

@@ -78,7 +78,7 @@ impl Project {
             directory: self.directory.path().join("shop"),
             nixpkgs: Some(self.nixpkgs.clone()),
             lock: Default::default(),
-            program: "/bin/true".into(),
+            program: Some("/bin/true".into()),
             search_path: None,
             bases: true,
             impure: self.impure,

@@ -67,11 +67,6 @@ pub enum JoinedCluster {
     Kubernetes(Name),
 }
 
-impl JoinedCluster {
-    /// The exit code that tells systemd not to restart the unit on a Kubernetes machine.
-    pub const NO_AGENT: u8 = 6;
-}
-
 /// An error that prevents a machine from joining.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {

@@ -1,15 +1,14 @@
 use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
+use std::time::Duration;
 
-use rustix::fs::{MemfdFlags, memfd_create};
+use crate::system::{Context as _, run_within};
 
-use crate::system::{Context as _, run_with};
-
-/// The timeout of one script, in seconds. Sized for copying the binary over a slow link.
-const TIMEOUT: &str = "900";
+/// The timeout of one script. Sized for copying the binary over a slow link.
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// An SSH destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,49 +61,56 @@ impl Shell {
     /// # Errors
     /// The machine is unreachable, or the script fails. The error has its messages.
     pub fn run(&self, script: &str) -> io::Result<String> {
-        self.run_on(script, Stdio::null(), TIMEOUT)
+        self.run_on(script, Stdio::null(), Some(TIMEOUT))
     }
 
     /// Runs a script with `text` on stdin, which is safe for secrets.
     pub(super) fn run_with_stdin(&self, script: &str, text: &str) -> io::Result<String> {
-        self.run_on(script, in_memory(text)?, TIMEOUT)
+        self.run_on(script, piped(text)?, Some(TIMEOUT))
     }
 
     /// Like [`Self::run_with_stdin`], for a download of any size that detects stalls by itself.
     pub(super) fn run_without_timeout(&self, script: &str, text: &str) -> io::Result<String> {
-        self.run_on(script, in_memory(text)?, "0")
+        self.run_on(script, piped(text)?, None)
     }
 
     /// Runs a script with a local file on stdin.
     pub(super) fn send(&self, script: &str, file: &Path) -> io::Result<String> {
-        self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into(), TIMEOUT)
+        self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into(), Some(TIMEOUT))
     }
 
-    fn run_on(&self, script: &str, input: Stdio, timeout: &str) -> io::Result<String> {
+    fn run_on(&self, script: &str, input: Stdio, timeout: Option<Duration>) -> io::Result<String> {
         let script = format!("PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; umask 022\n{script}");
         let as_root =
             format!(r#"s={}; [ "$(id -u)" = 0 ] && exec sh -ec "$s"; exec sudo -n sh -ec "$s""#, quoted(&script));
-        let mut command = Command::new("timeout");
-        command.args(["--foreground", timeout]);
+        let mut command;
         match self {
-            Self::Local => command.args(["sh", "-c", &as_root]),
+            Self::Local => {
+                command = Command::new("sh");
+                command.args(["-c", &as_root]);
+            }
             Self::Ssh { command: ssh, target } => {
-                command.args(ssh).args(["-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"]);
+                let (program, options) =
+                    ssh.split_first().ok_or_else(|| io::Error::other("the SSH command is empty"))?;
+                command = Command::new(program);
+                command.args(options).args(["-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"]);
                 command.args(target.user.iter().flat_map(|user| ["-l", user]));
                 command.args(target.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
                 // The login shell may not be a POSIX shell.
-                command.args(["--", &target.host, "sh", "-c", &quoted(&as_root)])
+                command.args(["--", &target.host, "sh", "-c", &quoted(&as_root)]);
             }
-        };
-        run_with(&mut command, input)
+        }
+        run_within(&mut command, input, timeout)
     }
 }
 
-fn in_memory(text: &str) -> io::Result<Stdio> {
-    let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
-    input.write_all(text.as_bytes())?;
-    input.rewind()?;
-    Ok(input.into())
+/// Returns a pipe that yields `text`.
+fn piped(text: &str) -> io::Result<Stdio> {
+    let (reader, mut writer) = io::pipe()?;
+    let text = text.to_owned();
+    // Writing fails only if the script has ended early, which its exit status reports.
+    std::thread::spawn(move || writer.write_all(text.as_bytes()));
+    Ok(reader.into())
 }
 
 /// Shell-quotes a string.

@@ -78,6 +78,8 @@ pub struct Unit {
 }
 
 impl Unit {
+    /// The exit code that tells systemd not to restart the agent's unit on a Kubernetes machine.
+    pub const NO_AGENT: u8 = 6;
     /// The name of the server's unit.
     pub const SERVER: &str = "icefield-server";
     /// The name of the agent's unit.
@@ -125,7 +127,7 @@ impl Unit {
             &format!("{PROGRAM} machine join"),
             &format!(
                 "{AGENT_SETTINGS}# A machine of Kubernetes runs no agent.\nSuccessExitStatus={code}\nRestartPreventExitStatus={code}\n",
-                code = crate::boot::JoinedCluster::NO_AGENT
+                code = Self::NO_AGENT
             ),
         )
     }

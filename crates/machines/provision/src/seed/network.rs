@@ -85,6 +85,7 @@ impl Network {
     }
 
     /// Renders a systemd-networkd `.network` file.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only a booting machine uses it"))]
     pub(crate) fn for_networkd(&self) -> String {
         let mut text = format!("[Match]\nName={}\n\n[Network]\nAddress={}\n", self.interface, self.address);
         for resolver in &self.dns {

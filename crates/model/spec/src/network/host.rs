@@ -9,6 +9,18 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// The IPv4 networks of cloud metadata services, which expose instance credentials: link-local, Alibaba's and Azure's.
 pub const CLOUD_METADATA_NETWORKS: [&str; 3] = ["169.254.0.0/16", "100.100.100.200", "168.63.129.16"];
 
+/// Returns true if `address` may be reachable from the internet: it is not loopback, link-local, private (RFC 1918, RFC 4193) or
+/// shared (RFC 6598).
+pub fn is_public(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => {
+            let is_shared = v4.octets()[0] == 100 && (64..128).contains(&v4.octets()[1]);
+            !(v4.is_loopback() || v4.is_link_local() || v4.is_private() || is_shared)
+        }
+        IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unique_local()),
+    }
+}
+
 /// The address of a machine: an IP address or a host name (RFC 1123, plus `_`, which some networks use).
 ///
 /// The address is written into other machines' configuration files, host lists and URLs. So it contains no port, scheme or whitespace. IP
@@ -128,6 +140,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_addresses_that_the_internet_routes_are_public() {
+        let is_public = |text: &str| is_public(text.parse().unwrap());
+        assert!(["203.0.113.9", "100.128.0.1", "2001:db8::1"].into_iter().all(is_public));
+        let private = ["10.0.0.1", "127.0.0.2", "100.64.0.1", "169.254.1.1", "fd00::1", "::1", "::ffff:192.168.0.1"];
+        assert!(!private.into_iter().any(is_public));
+    }
 
     #[test]
     fn reads_addresses_and_host_names() {

@@ -34,18 +34,6 @@ const PEER_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the table is reapplied, in case something has changed its rules.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns true if `address` may be reachable from the internet: it is not loopback, link-local, private (RFC 1918, RFC 4193) or
-/// shared (RFC 6598).
-pub fn is_public(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => {
-            let is_shared = v4.octets()[0] == 100 && (64..128).contains(&v4.octets()[1]);
-            !(v4.is_loopback() || v4.is_link_local() || v4.is_private() || is_shared)
-        }
-        IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unique_local()),
-    }
-}
-
 /// The ports of a node's replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodePorts {
@@ -308,14 +296,6 @@ fn set(name: &str, kind: &str, elements: impl IntoIterator<Item = impl Display>)
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_addresses_that_the_internet_routes_are_public() {
-        let is_public = |text: &str| is_public(text.parse().unwrap());
-        assert!(["203.0.113.9", "100.128.0.1", "2001:db8::1"].into_iter().all(is_public));
-        let private = ["10.0.0.1", "127.0.0.2", "100.64.0.1", "169.254.1.1", "fd00::1", "::1", "::ffff:192.168.0.1"];
-        assert!(!private.into_iter().any(is_public));
-    }
 
     #[test]
     fn ports_of_host_processes_are_not_blocked() {

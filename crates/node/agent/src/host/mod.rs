@@ -5,7 +5,7 @@ mod metadata;
 mod resolv_conf;
 mod sshd;
 
-pub use firewall::{FIREWALL_TABLE, is_public};
+pub use firewall::FIREWALL_TABLE;
 pub(crate) use firewall::{FirewallReconciler, FirewallState, NodePorts};
 pub(crate) use metadata::block_metadata_service;
 pub(crate) use resolv_conf::maintain_nameserver_entry;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use icefield_agent::{HostConfig, is_public};
+use icefield_agent::HostConfig;
 use icefield_command::CommandError;
 use icefield_dns::Forward;
+use icefield_spec::is_public;
 use icefield_spec::{Bytes, Cpu};
 
 use super::AgentArgs;

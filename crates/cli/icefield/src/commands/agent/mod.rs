@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers,
-    Sources, SystemConfig, SystemdConfig, Timings,
+    Shutdown, Sources, SystemConfig, SystemdConfig, Timings,
 };
 use icefield_api::{Capacity, ErrorCode};
 use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
@@ -17,6 +17,7 @@ use icefield_pki::{Identity, JoinToken};
 use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{BridgeName, Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
 use rustix::process::geteuid;
+use tokio::signal::unix::SignalKind;
 
 use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
 use crate::args::ClusterArgs;
@@ -230,11 +231,12 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
 
 async fn serve(config: AgentConfig) -> Result<(), AgentError> {
     let mut agent = Agent::start(config).await?;
-    let how = tokio::select! {
-        how = shutdown_signal() => how,
+    let signal = tokio::select! {
+        signal = shutdown_signal() => signal,
         error = agent.failed() => return Err(error),
     };
-    agent.shut_down(how).await
+    // A restart by systemd must not affect the replicas, but Ctrl-C stops them.
+    agent.shut_down(if signal == SignalKind::interrupt() { Shutdown::Stop } else { Shutdown::Leave }).await
 }
 
 /// Returns the users that services run as. In a dev cluster, they run as the developer.

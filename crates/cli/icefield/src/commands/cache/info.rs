@@ -7,7 +7,7 @@ use icefield_client::read_body;
 use icefield_command::CommandError;
 use serde::Serialize;
 
-use super::source::{existing, public_key};
+use super::source::existing;
 use crate::args::JsonArgs;
 use crate::{connect, output};
 
@@ -24,7 +24,7 @@ pub(crate) struct InfoArgs {
     #[arg(long, value_name = "URL|DIR", default_value = "http://127.0.0.1:7790")]
     from: String,
     /// Check that this public key (NAME:BASE64) has signed the path; may be repeated, and one of the keys is enough
-    #[arg(long, value_name = "KEY", value_parser = public_key)]
+    #[arg(long, value_name = "KEY")]
     trusted_key: Vec<PublicKey>,
     #[command(flatten)]
     json: JsonArgs,

@@ -12,7 +12,7 @@ use icefield_command::CommandError;
 use icefield_pki::ExpectedPeer;
 use icefield_spec::{Bytes, Name};
 
-use super::source::{StoreArgs, public_key, shared, store_dir};
+use super::source::{StoreArgs, shared, store_dir};
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::raise_file_limit;
 use crate::{connect, output};
@@ -39,7 +39,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE", requires = "dir", help_heading = "Uploads")]
     tokens: Option<PathBuf>,
     /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be repeated
-    #[arg(long, value_name = "KEY", value_parser = public_key)]
+    #[arg(long, value_name = "KEY")]
     trusted_key: Vec<PublicKey>,
     /// Fetch and store missing paths from this upstream cache; may be repeated, and the first that has a path is used
     #[arg(long, value_name = "URL", requires = "dir", requires = "trusted_key", help_heading = "Other caches")]

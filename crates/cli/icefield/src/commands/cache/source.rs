@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_build::cache::open;
-use icefield_cache::{Directory, Nix, NixStore, PublicKey, StoreDir};
+use icefield_cache::{Directory, Nix, NixStore, StoreDir};
 use icefield_command::CommandError;
 use icefield_command::environment::variable;
 
@@ -51,11 +51,6 @@ pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
             .hint("a cache directory contains nix-cache-info; create one with `icefield cache push --to DIR`"));
     }
     open(path, None)
-}
-
-/// Parses a public key in Nix's format.
-pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
-    text.parse().map_err(|error| format!("{error}"))
 }
 
 /// Opens the store, to be shared between tasks.

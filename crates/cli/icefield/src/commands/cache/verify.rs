@@ -4,7 +4,7 @@ use clap::Args;
 use icefield_cache::PublicKey;
 use icefield_command::CommandError;
 
-use super::source::{existing, public_key};
+use super::source::existing;
 use crate::args::JsonArgs;
 use crate::output;
 use crate::render::{count, size};
@@ -16,7 +16,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Also check that this public key (NAME:BASE64) has signed each path; may be repeated, and one of the keys is enough
-    #[arg(long, value_name = "KEY", value_parser = public_key)]
+    #[arg(long, value_name = "KEY")]
     trusted_key: Vec<PublicKey>,
     /// Move corrupt files to .quarantine in the directory, so that they can be pushed again
     #[arg(long)]

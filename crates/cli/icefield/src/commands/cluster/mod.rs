@@ -8,9 +8,12 @@ pub(crate) mod metrics;
 mod new_file;
 mod promote;
 pub(crate) mod rebalance;
+#[cfg(feature = "linux")]
 pub(crate) mod recover;
 pub(crate) mod recovery_key;
+#[cfg(feature = "linux")]
 pub(crate) mod restore;
+#[cfg(feature = "linux")]
 pub(crate) mod security;
 mod upgrade;
 pub(crate) mod xds;
@@ -36,11 +39,14 @@ enum ClusterCommand {
     Rebalance(rebalance::RebalanceArgs),
     Metrics(metrics::MetricsArgs),
     Audit(audit::AuditArgs),
+    #[cfg(feature = "linux")]
     Security(security::SecurityArgs),
     Backup(backup::BackupArgs),
     RecoveryKey(recovery_key::RecoveryKeyArgs),
+    #[cfg(feature = "linux")]
     Restore(restore::RestoreArgs),
     Promote(promote::PromoteClusterArgs),
+    #[cfg(feature = "linux")]
     Recover(recover::RecoverArgs),
     Xds(xds::XdsArgs),
 }
@@ -62,11 +68,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ClusterAdminArgs) -> Result
         ClusterCommand::Rebalance(arguments) => rebalance::run(cluster, arguments),
         ClusterCommand::Metrics(arguments) => metrics::run(cluster, arguments),
         ClusterCommand::Audit(arguments) => audit::run(cluster, arguments),
+        #[cfg(feature = "linux")]
         ClusterCommand::Security(arguments) => security::run(cluster, arguments),
         ClusterCommand::Backup(arguments) => backup::run(cluster, arguments),
         ClusterCommand::RecoveryKey(arguments) => recovery_key::run(cluster, arguments),
+        #[cfg(feature = "linux")]
         ClusterCommand::Restore(arguments) => restore::run(arguments),
         ClusterCommand::Promote(arguments) => promote::run(cluster, arguments),
+        #[cfg(feature = "linux")]
         ClusterCommand::Recover(arguments) => recover::run(arguments),
         ClusterCommand::Xds(arguments) => xds::run(cluster, arguments),
     }

@@ -13,7 +13,7 @@ use icefield_spec::{Millis, Name};
 
 use crate::args::ClusterArgs;
 use crate::commands::apply::confirmed;
-use crate::commands::install::SshArgs;
+use crate::commands::install::{SshArgs, program_or_own};
 use crate::render::count;
 use crate::{connect, output};
 
@@ -56,8 +56,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     // An election just before the upgrade is no reason to give up.
     let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
     let runtime = connect::runtime()?;
-    let program =
-        Program::read(&arguments.to.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
+    let program = program_or_own(arguments.to.as_deref(), "--to")?;
     let UpgradeArgs { parallel, healthy_for, deadline, .. } = *arguments;
     let options = UpgradeOptions {
         only: arguments.only.clone(),

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clap::Args;
 use console::Term;
-use icefield_agent::is_public;
 use icefield_api::operations::SetSshKeys;
 use icefield_api::{Role, SshKey, SshKeys, UserTokenRequest, Validity};
 use icefield_client::Client;
@@ -19,18 +18,20 @@ use icefield_command::rollout::RolloutScope;
 use icefield_compose::starlark::quote;
 use icefield_fleet::ssh_keys::{read_ssh_keys, unrestricted_keys};
 use icefield_provision::install::{GIT_PORT, HostFacts, Installation, Shell};
+use icefield_spec::is_public;
 use icefield_spec::{Name, Spec};
 
 use crate::commands::apply::follow;
 use crate::commands::auth::token::new_token;
 use crate::commands::import;
 use crate::compose::Prerequisites;
-use crate::hardening::DEPLOYER;
 use crate::login_file::LoginFile;
 use crate::render::LiveText;
 use crate::source::Source;
 use crate::{connect, output};
 
+/// The user who gets the operator's SSH keys.
+pub(crate) const DEPLOYER: &str = "deployer";
 /// The fleet's file. It is not `icefield.star`, because the working directory may be an application's.
 const FLEET_FILE: &str = "fleet.star";
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,12 +1,11 @@
-mod hosting;
+pub(crate) mod hosting;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use icefield_agent::is_public;
 use icefield_command::CommandError;
-use icefield_command::environment::variable;
+use icefield_command::environment::{own_binary, variable};
 use icefield_command::paint::style;
 use icefield_command::token_argument::token_or_file;
 use icefield_fleet::join::{TokenHolder, create_token, server_urls};
@@ -14,6 +13,7 @@ use icefield_pki::{Bundle, JoinToken};
 use icefield_provision::install::{
     BackupSource, FirstStart, HostFacts, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step,
 };
+use icefield_spec::is_public;
 use icefield_spec::{Millis, Name};
 
 use self::hosting::HostingArgs;
@@ -102,6 +102,16 @@ impl SshArgs {
     /// Returns the SSH command and its options.
     pub(crate) fn command(&self) -> Vec<String> {
         self.ssh.split_whitespace().map(str::to_owned).collect()
+    }
+}
+
+/// Reads the binary that `option` names, or else the running one. A client has no server and no agent, so it cannot install itself.
+pub(super) fn program_or_own(given: Option<&Path>, option: &str) -> Result<Program, CommandError> {
+    match given {
+        Some(path) => Ok(Program::read(path)?),
+        None if cfg!(feature = "linux") => Ok(Program::read(own_binary().as_ref())?),
+        None => Err(CommandError::new("this icefield is only a client, and cannot run on a cluster's machines")
+            .hint(format!("download the release's Linux binary, and pass it with {option} FILE"))),
     }
 }
 
@@ -276,8 +286,7 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{name} has already used this join token"))
                 .hint(format!("create a new one with `icefield auth join-token create --node {name}`")));
         }
-        let program =
-            Program::read(&self.program.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
+        let program = program_or_own(self.program.as_deref(), "--program")?;
         Ok(Installation {
             name,
             address,

@@ -13,7 +13,7 @@ use icefield_command::CommandError;
 use icefield_command::paint::one_line;
 use icefield_fleet::local::CONSOLE_PREFIX;
 use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
-use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
+use icefield_provision::install::{AGENT_DATA, AGENT_PORT, Unit};
 use rustix::fs::OFlags;
 
 use crate::connect;
@@ -64,7 +64,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
         JoinedCluster::Icefield(booted) => booted,
         JoinedCluster::Kubernetes(node) => {
             announce(&boot, &format!("this machine is Kubernetes node {node}"));
-            return Ok(JoinedCluster::NO_AGENT);
+            return Ok(Unit::NO_AGENT);
         }
     };
     if is_new {

@@ -3,13 +3,13 @@
 use tar::{EntryType, Header};
 
 /// The size of a block of a tar archive.
-pub(super) const TAR_BLOCK_BYTES: usize = 512;
+pub(crate) const TAR_BLOCK_BYTES: usize = 512;
 
 /// The records of an entry: the keys with their values.
 pub(crate) type Records = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Returns the records in the headers of an entry.
-pub(super) fn read(mut headers: &[u8]) -> Records {
+pub(crate) fn read(mut headers: &[u8]) -> Records {
     let mut records = Records::new();
     while let Some((block, rest)) = headers.split_at_checked(TAR_BLOCK_BYTES) {
         let header = Header::from_byte_slice(block);

@@ -26,7 +26,7 @@ use crate::open_files::{raise_file_limit, set_cloexec_on_inherited_fds};
 /// Accepts pushes and syncs GitOps sources. Requires git and bubblewrap; builds also need slirp4netns, ip, and Nix or Podman. Run one on
 /// every server: they share the repositories and the SSH host key.
 #[derive(Debug, Args)]
-pub(super) struct GitServeArgs {
+pub(crate) struct GitServeArgs {
     /// Serve SSH at this address
     #[arg(long, value_name = "ADDRESS:PORT")]
     ssh: Option<SocketAddr>,

@@ -2,12 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_compose::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
-use icefield_compose::notes::Severity;
 use icefield_spec::{Name, Quota, RepositoryName, Spec};
 use serde::{Deserialize, Serialize};
 
-use crate::PushError;
+use crate::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
+use crate::notes::Severity;
+use crate::starlark::quote;
+
+/// The reason why no configuration can be generated. Lines after the first give details.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ProposeError(String);
+
+impl ProposeError {
+    fn new(reason: impl Into<String>) -> Self {
+        Self(reason.into())
+    }
+}
 
 /// The configuration generated for a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,12 +81,12 @@ pub fn propose(
     variables: &mut BTreeMap<String, String>,
     exposure: Exposure,
     quota: Option<&Quota>,
-) -> Result<Proposal, PushError> {
+) -> Result<Proposal, ProposeError> {
     let name = &repository.team;
     let setup = Setup::of(repository, files, exposure);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
     let read = |path: &str| {
-        files.read(path).ok_or_else(|| PushError::rejected(format!("{path} must be a text file of at most 1 MiB")))
+        files.read(path).ok_or_else(|| ProposeError::new(format!("{path} must be a text file of at most 1 MiB")))
     };
     let application = |found, services: String, warnings: Vec<String>| {
         let fleet =
@@ -129,7 +140,7 @@ pub fn propose(
                 format!("the program's name is a guess; change it in nix() if the package has no bin/{program}");
             application("flake.nix", flake_package(&setup.name("web"), program, exposure), vec![warning])
         }
-        None => Err(PushError::rejected(
+        None => Err(ProposeError::new(
             "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
              packages or nixosConfigurations, a package.json with a start script, app.py or index.html",
         )),
@@ -155,7 +166,7 @@ fn compose(
     mut environment: BTreeMap<String, String>,
     exposure: Exposure,
     quota: Option<&Quota>,
-) -> Result<String, PushError> {
+) -> Result<String, ProposeError> {
     // The real location of the checkout must not influence the result.
     const DIRECTORY: &str = "/repository";
     environment.insert("PWD".to_owned(), DIRECTORY.to_owned());
@@ -168,21 +179,15 @@ fn compose(
         ..ComposeOptions::default()
     };
     let conversion = convert(&options, files)
-        .map_err(|error| PushError::rejected(format!("cannot load the Compose project: {error}")))?;
+        .map_err(|error| ProposeError::new(format!("cannot load the Compose project: {error}")))?;
     if conversion.root != options.directory {
-        return Err(PushError::rejected("the Compose project uses files outside the repository"));
+        return Err(ProposeError::new("the Compose project uses files outside the repository"));
     }
     if conversion.notes.is_blocking() {
         let notes = conversion.notes.section(Severity::Blocking);
-        return Err(PushError::rejected(format!("the Compose project cannot run as it is\n{}", notes.trim_end())));
+        return Err(ProposeError::new(format!("the Compose project cannot run as it is\n{}", notes.trim_end())));
     }
     Ok(conversion.starlark(team.as_str()))
-}
-
-/// Quotes a Starlark string literal.
-pub(crate) fn quote(text: &str) -> String {
-    let plain: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
-    format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
@@ -313,13 +318,13 @@ fn site(name: &str, directory: &str, exposure: Exposure) -> String {
     )
 }
 
-fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
+fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, ProposeError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let process = |line: &str| {
         let (name, command) = line.split_once(':')?;
         Some((Name::new(&name.trim().to_ascii_lowercase().replace('_', "-")).ok()?, command.trim().to_owned()))
     };
-    let unreadable = || PushError::rejected("invalid Procfile: expected lines like `web: python3 app.py`");
+    let unreadable = || ProposeError::new("invalid Procfile: expected lines like `web: python3 app.py`");
     let processes: Vec<(Name, String)> = lines.map(process).collect::<Option<_>>().ok_or_else(unreadable)?;
     let has_release = processes.iter().any(|(name, _)| *name == "release");
     let release = setup.name("release");

@@ -15,7 +15,7 @@ use crate::daemon::die_with_parent;
 
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
-pub(super) struct EndpointArgs {
+pub(crate) struct EndpointArgs {
     /// The local server's data directory. The endpoint uses its certificate
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
