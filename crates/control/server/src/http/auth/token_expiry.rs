@@ -8,13 +8,8 @@ use crate::http::app::App;
 pub(crate) async fn add_header(app: &App, token: &str, headers: &mut HeaderMap) {
     let Ok(token) = token.parse::<UserToken>() else { return };
     let now = app.clock.now();
-    let shutdown_signal = app.group.state().await.trust.user_token_expiry(&token, now);
-    if let Some(shutdown_signal) =
-        shutdown_signal.filter(|shutdown_signal| *shutdown_signal - now <= UserTokenStatus::EXPIRY_WARNING)
-    {
-        headers.insert(
-            HeaderName::from_static(UserTokenStatus::EXPIRY_HEADER),
-            HeaderValue::from(shutdown_signal.millis()),
-        );
+    let expiry = app.group.state().await.trust.user_token_expiry(&token, now);
+    if let Some(expiry) = expiry.filter(|expiry| *expiry - now <= UserTokenStatus::EXPIRY_WARNING) {
+        headers.insert(HeaderName::from_static(UserTokenStatus::EXPIRY_HEADER), HeaderValue::from(expiry.millis()));
     }
 }
