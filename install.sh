@@ -1,5 +1,6 @@
 #!/bin/sh
 # Downloads a release of Icefield, checks it against the release's checksums, and installs it. It starts nothing.
+# On macOS, it installs the client.
 #
 #   sh install.sh [ADDON...]     ADDON is kubernetes, nomad or quantum
 #
@@ -19,12 +20,20 @@ download() {
   curl --fail --silent --show-error --location --output "$work/$1" "$url/$1" || fail "cannot download $url/$1"
 }
 
+checksum() {
+  if command -v sha256sum >/dev/null; then sha256sum "$1"; else shasum -a 256 "$1"; fi
+}
+
 # Everything is in functions, so that a truncated download of this script does nothing.
 main() {
   [ "$version" != unreleased ] || fail "this is the source of the script; use the install.sh of a release"
   command -v curl >/dev/null || fail "curl not found; install it"
   case $(uname -s)/$(uname -m) in
     Linux/x86_64 | Linux/aarch64) system=$(uname -m)-linux ;;
+    Darwin/arm64)
+      system=aarch64-darwin
+      [ $# = 0 ] || fail "the add-ons are built only for Linux"
+      ;;
     *) fail "there is no build for $(uname -s) on $(uname -m)" ;;
   esac
   programs=icefield
@@ -47,7 +56,7 @@ main() {
   for program in $programs; do
     file=$program-$version-$system
     download "$file"
-    grep -qxF "$(cd "$work" && sha256sum "$file")" "$work/SHA256SUMS" || fail "$file does not match SHA256SUMS; nothing was installed"
+    grep -qxF "$(cd "$work" && checksum "$file")" "$work/SHA256SUMS" || fail "$file does not match SHA256SUMS; nothing was installed"
     chmod 755 "$work/$file"
   done
   for program in $programs; do

@@ -16,7 +16,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     # The tests need root on Debian 12, namespaces and cgroups, and an init process that reaps orphans.
     container:
       image: rust:bookworm

@@ -23,6 +23,9 @@ jobs:
       - uses: ./.github/actions/setup
       - run: ./test platforms
 
+  macos:
+    uses: ./.github/workflows/macos.yml
+
   nixos:
     runs-on: ubuntu-24.04
     timeout-minutes: 240

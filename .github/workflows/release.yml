@@ -43,9 +43,32 @@ jobs:
           path: target/packages
           if-no-files-found: error
 
+  acceptance:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:bookworm
+      options: --privileged --init --cgroupns=host --shm-size=2g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v5
+        with:
+          name: ubuntu-24.04
+          path: /tmp/release
+      - run: |
+          export ICEFIELD_TEST_PROGRAM="/tmp/release/icefield-${GITHUB_REF_NAME#v}-x86_64-linux"
+          ./test platforms --ignore-default-filter -E 'package(icefield-acceptance)'
+
+  macos:
+    uses: ./.github/workflows/macos.yml
+
   # A separate job, so that no build script runs with a token that can write.
   publish:
-    needs: [test, build]
+    needs: [test, build, acceptance, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

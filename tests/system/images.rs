@@ -92,7 +92,18 @@ fn the_packages_install_the_program() {
         bin/icefield-nomad
         for addon in icefield-nomad-*; do echo damaged >>$addon; done
         ICEFIELD_INSTALL_DIR=$PWD/empty sh install.sh nomad 2>&1 | grep -q 'does not match SHA256SUMS'
-        rmdir empty"#;
+        rmdir empty
+        # A Mac gets the client, and no add-ons.
+        mkdir mac
+        printf '#!/bin/sh\nif [ "$1" = -s ]; then echo Darwin; else echo arm64; fi\n' >mac/uname
+        chmod +x mac/uname
+        client=icefield-$(bin/icefield --version | cut -d ' ' -f 2)-aarch64-darwin
+        echo client >"$client"
+        sha256sum "$client" >>SHA256SUMS
+        export PATH=$PWD/mac:$PATH ICEFIELD_INSTALL_DIR=$PWD/mac
+        sh install.sh nomad 2>&1 | grep -q 'only for Linux'
+        sh install.sh >&2
+        cmp "$client" mac/icefield"#;
     let mut shell = Command::new("sh");
     shell
         .env("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n")

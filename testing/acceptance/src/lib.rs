@@ -11,7 +11,7 @@
 //! 4. The cluster is as declared again, and its cron job has missed no run.
 //!
 //! The suite links no code of the product, and uses only documented commands. It needs root, and the `icefield` that Cargo
-//! has built beside it. Like any test, it reports failures by panicking.
+//! has built beside it, or a release's binary in `ICEFIELD_TEST_PROGRAM`. Like any test, it reports failures by panicking.
 
 #![allow(clippy::print_stderr, reason = "a failed test tells what it did")]
 

@@ -101,8 +101,14 @@ impl Machine {
         self.try_shell().expect("the machine has no power")
     }
 
-    /// Puts the `icefield` that Cargo has built into the machine's `PATH`.
+    /// Puts the `icefield` that Cargo has built into the machine's `PATH`, or the one in `ICEFIELD_TEST_PROGRAM`.
     pub fn copy_program(&self) {
+        if let Some(program) = std::env::var_os("ICEFIELD_TEST_PROGRAM") {
+            // A release is tested byte for byte, so it is not stripped.
+            let copy = self.shell().host_path(PROGRAM);
+            stdout_of(Command::new("install").arg("--mode=755").arg(program).arg(copy)).unwrap();
+            return;
+        }
         // Tests are in target/PROFILE/deps.
         self.copy_program_from(&std::env::current_exe().unwrap().with_file_name("../icefield"));
     }
