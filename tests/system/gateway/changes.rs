@@ -24,9 +24,10 @@ fn visit(gateway: &Ingress, stop: &AtomicBool) -> std::io::Result<usize> {
             stream.get_mut().write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")?;
             let mut head = String::new();
             while stream.read_line(&mut head)? > 2 {}
+            head.make_ascii_lowercase();
             let length = head.split("content-length: ").nth(1).and_then(|rest| rest.lines().next()?.parse().ok());
             let length = match length {
-                Some(length) if head.starts_with("HTTP/1.1 200") => length,
+                Some(length) if head.starts_with("http/1.1 200") => length,
                 _ => {
                     return Err(std::io::Error::other(format!("request {count} got {head:?}")));
                 }
