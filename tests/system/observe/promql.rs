@@ -53,7 +53,7 @@ fn until_status_says(environment: &TestEnvironment, text: &str) {
 #[test]
 fn replicas_follow_a_query_and_hold_while_its_data_is_stale() {
     let environment = TestEnvironment::new();
-    environment.write("queue", "jobs_waiting 30\n");
+    environment.write("queue", "jobs_waiting 30\njobs_delayed 10\n");
     let (cluster, prometheus) = start(
         &environment,
         r#"
@@ -62,6 +62,7 @@ def worker(name, query, namespace = None):
     service(name, run = exec(["sleep", "999"]), update = rolling(healthy_for = "0s"), namespace = namespace,
         replicas = auto(max = 5, scale_down_delay = "1s", target = {"backlog": promql(query, per_replica = 10, max_age = "5s")}))
 worker("worker", "sum(last_over_time(jobs_waiting{service='queue'}[5m])) + 0 * sum by () (up)")
+worker("union", "sum({__name__=~'jobs_waiting|jobs_delayed'})")
 worker("typo", "sum(jobs_waiting")
 worker("many", "up")
 namespace("shop")
@@ -70,6 +71,7 @@ worker("tenant", "sum(jobs_waiting)", namespace = "shop")
     );
     let replicas = |name| service(&cluster.status(), name)["desired"].clone();
     wait_for("three replicas", || replicas("worker") == 3);
+    wait_for("four replicas", || replicas("union") == 4);
     assert!(environment.ok(["events", "--kind", "scale"]).contains("300% of the target for backlog"));
     assert!(environment.ok(["explain", "worker"]).contains("Autoscaling policy: reactive"));
     until_status_says(&environment, "typo holds its replica count: the query backlog was rejected by Prometheus");

@@ -76,10 +76,11 @@ pub(super) async fn evaluate(
 /// Returns a query that has a result if the data of `expression` is stale; `None` if that has no selector.
 fn staleness_query(expression: &str, max_age: Millis) -> Option<String> {
     let window = longest_range(expression).saturating_add(LOOKBACK).as_secs();
-    let max_age = max_age.duration().as_secs_f64();
+    let max_age = max_age.duration().as_millis();
     let selectors = selectors(expression);
-    // A failed scrape ends a series at once for an instant selector, but a range still has its samples.
-    let fresh = |selector: &&str| format!("(time() - max(timestamp({selector})) <= {max_age})");
+    // A failed scrape ends a series at once for an instant selector, but a range still has its samples. `timestamp()` is of no use
+    // here: it drops the metric name, and so fails for a selector that matches several.
+    let fresh = |selector: &&str| format!("count({selector} and last_over_time({selector}[{max_age}ms]))");
     let ended = |selector: &&str| format!("(count(last_over_time({selector}[{window}s])) unless {})", fresh(selector));
     let any_ended = Vec::from_iter(selectors.iter().map(ended)).join(" or ");
     let any_fresh = Vec::from_iter(selectors.iter().map(fresh)).join(" or ");
