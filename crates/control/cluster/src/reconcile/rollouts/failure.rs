@@ -105,14 +105,13 @@ impl RolloutView<'_> {
             },
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
-        let advice = match health.filter(|health| health.grace > deadline && !replica.serves()) {
-            Some(health) => {
-                format!("; the update's deadline is shorter than the health check's grace ({})", health.grace)
+        let advice = match health {
+            Some(_) if replica.serves() => "",
+            Some(health) if health.grace > deadline => {
+                "; if it is only slow to start, raise the `deadline` of its update"
             }
-            None if !replica.serves() && health.is_some() => {
-                "; if it is only slow to start, raise the `grace` of its health check".into()
-            }
-            None => String::new(),
+            Some(_) => "; if it is only slow to start, raise the `grace` of its health check",
+            None => "",
         };
         Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
