@@ -1,6 +1,8 @@
 //! The schedule of backups, and the choice of their targets.
 
-use icefield_api::{BackupCause, BackupKind, BackupRequest, Backups, ConditionKind, VolumeOwner, VolumeRemoval};
+use icefield_api::{
+    BackupCause, BackupKind, BackupRequest, Backups, ConditionKind, NodeAction, VolumeOwner, VolumeRemoval,
+};
 use icefield_cluster::state::{BackupStep, VolumeStep};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{RepositoryAccess, SnapshotId};
@@ -177,6 +179,16 @@ fn a_lost_target_node_is_replaced_after_three_failures() {
     back_up(&mut world, "db/0").unwrap();
     let counts: Vec<usize> = backups(&world, "db/0").repositories.iter().map(|one| one.snapshots.len()).collect();
     assert_eq!(counts, [2, 1]);
+}
+
+#[test]
+fn backups_on_a_removed_node_are_replaced_at_once() {
+    let mut world = World::settled(&one_database(3, BackupPolicy::default()));
+    back_up(&mut world, "db/0").unwrap();
+    let node = holder(&world);
+    world.propose(Command::Node { at: world.time(), node, action: NodeAction::ForceRemove });
+    assert_eq!(world.status().backups[0].latest, None);
+    world.until(5_000, |world| world.status().backups[0].latest.is_some());
 }
 
 #[test]

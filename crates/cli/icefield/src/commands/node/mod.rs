@@ -5,15 +5,17 @@ pub(crate) mod drain;
 mod show;
 
 use clap::{Args, Subcommand};
-use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
+use icefield_api::operations::ListBackups;
+use icefield_api::{BackupStatus, ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use icefield_spec::Name;
+use icefield_spec::{BackupTarget, Name};
 use serde_json::json;
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::apply;
 use crate::commands::backup::print_restore_hints;
+use crate::paint::style;
 use crate::{connect, output, render};
 
 /// Inspects, drains, rolls back or removes nodes
@@ -120,20 +122,32 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
         NodeCommand::Rollback { node } => (node, NodeAction::Rollback),
         NodeCommand::Cordon { node } => (node, NodeAction::Cordon),
         NodeCommand::Uncordon { node } => (node, NodeAction::Uncordon),
-        NodeCommand::Remove { node, force, yes } => {
-            if !yes {
-                runtime.block_on(confirm_waiting_replicas(&client, node))?;
-            }
-            (node, if *force { NodeAction::ForceRemove } else { NodeAction::Remove })
-        }
+        NodeCommand::Remove { node, force, yes } => return runtime.block_on(remove(&client, node, *force, *yes)),
     };
     let status = runtime.block_on(request_action(&client, node, action))?;
-    match action {
-        NodeAction::Remove | NodeAction::ForceRemove => output::line(&format!("node {node} is removed"))?,
-        NodeAction::Rollback => {
-            output::line(&format!("node {node} is rolling back; check the result with `icefield node history {node}`"))?
-        }
-        _ => print_state(&status)?,
+    if action == NodeAction::Rollback {
+        output::line(&format!("node {node} is rolling back; check the result with `icefield node history {node}`"))?;
+    } else {
+        print_state(&status)?;
+    }
+    Ok(0)
+}
+
+async fn remove(client: &Client, node: &Name, force: bool, yes: bool) -> Result<u8, CommandError> {
+    if !yes {
+        confirm_waiting_replicas(client, node).await?;
+    }
+    let target = BackupTarget::Node { node: Some(node.clone()) }.to_string();
+    let mut stored = client.call(ListBackups, [], &()).await?.volumes;
+    stored.retain(|volume| volume.latest.is_some() && volume.target.as_ref() == Some(&target));
+    request_action(client, node, if force { NodeAction::ForceRemove } else { NodeAction::Remove }).await?;
+    output::line(&format!("node {node} is removed"))?;
+    // Its disk is usually wiped next.
+    for BackupStatus { owner, key, .. } in stored {
+        output::line(&format!(
+            "{} {node} has the backups of {owner} {key}; keep its data until `icefield backup list` shows a new one",
+            style("!").yellow()
+        ))?;
     }
     Ok(0)
 }

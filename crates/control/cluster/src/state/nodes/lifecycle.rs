@@ -134,6 +134,7 @@ impl State {
         record.draining = false;
         self.unreachable.remove(node);
         self.forget_node_of_bases(node);
+        self.replace_backups_on(node, at);
         if !self.trust.is_empty() {
             // The machine must not come back without a new join token.
             Arc::make_mut(&mut self.trust).remove_member(&Identity::Node(node.clone()), at);

@@ -7,7 +7,7 @@ use icefield_api::VolumeOwner;
 use icefield_spec::{BackupPolicy, Millis, Name, ServiceName, Spec, Timestamp};
 
 use super::record::FIRST_BACKUP_DELAY;
-use super::{ActivePolicy, BackupSubject, RepositoryRecord, target_node};
+use super::{ActivePolicy, BackupSubject, RepositoryRecord};
 use crate::State;
 use crate::state::VolumeRecord;
 use crate::state::volumes::attach::unit_in;
@@ -96,12 +96,20 @@ impl State {
         at: Timestamp,
         delay: Millis,
     ) {
-        let mut records = self.backups.of(owner);
-        records.retain(|(_, record)| {
-            record.latest().and_then(|(repository, _)| target_node(&repository.target)) == Some(node)
-        });
-        let subjects: Vec<BackupSubject> = records.into_iter().map(|(subject, _)| subject.clone()).collect();
-        for subject in &subjects {
+        let stored = self.backups.of(owner).into_iter().filter(|(_, record)| record.has_latest_on(node));
+        let subjects = Vec::from_iter(stored.map(|(subject, _)| subject.clone()));
+        self.reschedule_backups(&subjects, at, delay);
+    }
+
+    /// Schedules an immediate backup of each volume whose latest one is stored on `node`, which leaves the cluster.
+    pub(in crate::state) fn replace_backups_on(&mut self, node: &Name, at: Timestamp) {
+        let stored = self.backups.records.iter().filter(|(_, record)| record.has_latest_on(node));
+        let subjects = Vec::from_iter(stored.map(|(subject, _)| subject.clone()));
+        self.reschedule_backups(&subjects, at, Millis::new(0));
+    }
+
+    fn reschedule_backups(&mut self, subjects: &[BackupSubject], at: Timestamp, delay: Millis) {
+        for subject in subjects {
             let Some(record) = self.backups.record_mut(subject) else { continue };
             record.earlier_deadline = record.expected_backup();
             if let Some(active) = &mut record.active {

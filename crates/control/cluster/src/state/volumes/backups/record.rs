@@ -65,7 +65,8 @@ pub(crate) struct ActivePolicy {
     pub(crate) policy: BackupPolicy,
     pub(crate) target: BackupTarget,
     pub(crate) secrets_namespace: Option<Name>,
-    /// The time of the last change of the other fields, or of the volume's arrival on the node that stores its backups.
+    /// The time of the last change of the other fields, of the volume's arrival on the node that stores its backups, or of that node's
+    /// removal.
     pub(crate) since: Timestamp,
     /// The longest wait for the first backup after `since`.
     pub(crate) delay: Millis,
@@ -150,6 +151,11 @@ impl BackupRecord {
     pub(crate) fn latest(&self) -> Option<(&RepositoryRecord, &BackupSnapshot)> {
         let newest = self.own_repositories().filter_map(|repository| Some((repository, repository.snapshots.first()?)));
         newest.max_by_key(|(_, snapshot)| snapshot.time)
+    }
+
+    /// Returns true if the newest snapshot is stored on `node`.
+    pub(super) fn has_latest_on(&self, node: &Name) -> bool {
+        self.latest().and_then(|(repository, _)| target_node(&repository.target)) == Some(node)
     }
 
     /// Returns the time and the cause of the last failure of a kind of task, unless one has succeeded since.
