@@ -21,7 +21,7 @@ if var("mesh", default = False):
     mesh()
 def app(name, **more):
     service(name, run = container("app:1"), cpu = "100m", ports = {"http": dynamic()}, **more)
-app("web", replicas = auto(min = 4, max = 9), spread = [spread("node")], env = {"RELEASE": var("release", default = "1")})
+app("web", replicas = auto(min = 4, max = var("max", default = 9)), spread = [spread("node")], env = {"RELEASE": var("release", default = "1")})
 app("hot", replicas = 2, layout = "packed")
 "#;
 
@@ -80,8 +80,8 @@ fn sync(lab: &KubernetesLab, url: &str, more: &[&str]) -> String {
     lab.environment.ok(["kubernetes", "sync", "--prometheus", url].iter().chain(more))
 }
 
-fn risk(lab: &KubernetesLab, node: &str) -> Value {
-    lab.api.get(&format!("/api/v1/nodes/{node}"))["metadata"]["annotations"]["icefield.dev/risk"].clone()
+fn predicted_risk(lab: &KubernetesLab, node: &str) -> Value {
+    lab.api.get(&format!("/api/v1/nodes/{node}"))["metadata"]["annotations"]["icefield.dev/predicted-risk"].clone()
 }
 
 #[test]
@@ -116,9 +116,10 @@ fn metrics_mark_nodes_reserve_capacity_and_move_pods() {
         assert!(moves(&format!(" --prometheus {url} --solver {solver}")) > 0, "{solver}");
     }
 
+    // Another tool's lower mark neither hides the prediction, nor is it overwritten.
     lab.api.ok(
         "PATCH",
-        "/api/v1/nodes/n4",
+        "/api/v1/nodes/n1",
         &json!({ "metadata": { "annotations": { "icefield.dev/risk": "raised" } } }),
     );
     let synced = sync(&lab, &url, &["--ahead", "1h", "--rebalance"]);
@@ -128,19 +129,22 @@ fn metrics_mark_nodes_reserve_capacity_and_move_pods() {
     wait_for("the placeholders", || placeholders().iter().filter(|pod| is_ready(pod)).count() == 3);
     assert_has(&sync(&lab, &url, &["--ahead", "1h"]), &["No changes."]);
 
+    lab.expect(0, "apply --yes -Dmax=5");
+    assert_has(&sync(&lab, &url, &["--ahead", "1h"]), &["reserved capacity for 1 more"]);
+
     drop(prometheus);
     assert_has(&lab.environment.run(["kubernetes", "sync", "--prometheus", &url]).stderr, &["cannot reach Prometheus"]);
     let (_prometheus, url) = History::new(&["n2", "n3", "n4"]).serve(&lab);
     assert_has(&sync(&lab, &url, &[]), &["n1: has no recent metrics", "reserved capacity for 0 more"]);
-    assert_eq!(risk(&lab, "n1"), "high");
+    assert_eq!(predicted_risk(&lab, "n1"), "high");
     let (_prometheus, url) = History::new(&["n1", "n2", "n3", "n4"]).serve(&lab);
     let repeated = ["kubernetes", "sync", "--prometheus", &url, "--every", "1s"];
     let _repeated = Helper::start(lab.environment.command().args(repeated));
-    wait_for("the mark's removal", || risk(&lab, "n1").is_null());
-    let mark = json!({ "icefield.dev/risk": "high", "icefield.dev/risk-reason": "outdated" });
+    wait_for("the mark's removal", || predicted_risk(&lab, "n1").is_null());
+    let mark = json!({ "icefield.dev/predicted-risk": "high" });
     lab.api.ok("PATCH", "/api/v1/nodes/n1", &json!({ "metadata": { "annotations": mark } }));
-    wait_for("the next pass", || risk(&lab, "n1").is_null());
-    assert_eq!(risk(&lab, "n4"), "raised");
+    wait_for("the next pass", || predicted_risk(&lab, "n1").is_null());
+    assert_eq!(lab.api.get("/api/v1/nodes/n1")["metadata"]["annotations"]["icefield.dev/risk"], "raised");
 }
 
 #[test]

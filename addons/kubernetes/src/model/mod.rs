@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
 use self::constraints::{PodTerm, selects, tolerates};
 pub use self::node::{NodeInfo, RISK_ANNOTATION};
+pub(crate) use self::node::{PREDICTED_RISK_ANNOTATION, risk_level};
 use self::pod::Amounts;
 pub use self::pod::PodInfo;
 use crate::manifests::{ObjectId, keys};

@@ -1,12 +1,25 @@
 use std::collections::BTreeMap;
 
+use icefield_api::RiskLevel;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::pod::{Amounts, amounts};
 
-/// The annotation of a node that is likely to fail. With `raised`, new pods prefer other nodes. With `high`, it gets none,
-/// and a rebalancing empties it.
+/// The annotation with which other tools mark a node that is likely to fail. With `raised`, new pods prefer other nodes. With `high`, it
+/// gets none, and a rebalancing empties it.
 pub const RISK_ANNOTATION: &str = "icefield.dev/risk";
+/// The same mark as `icefield kubernetes sync` sets it. With one writer for each annotation, none overwrites the other's mark.
+pub(crate) const PREDICTED_RISK_ANNOTATION: &str = "icefield.dev/predicted-risk";
+
+/// Returns the higher of a node's two marks. `annotation` looks up an annotation's value; unknown values are ignored.
+pub(crate) fn risk_level<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Option<RiskLevel> {
+    let level = |key| match annotation(key)? {
+        "raised" => Some(RiskLevel::Raised),
+        "high" => Some(RiskLevel::High),
+        _ => None,
+    };
+    level(RISK_ANNOTATION).max(level(PREDICTED_RISK_ANNOTATION))
+}
 
 /// The node fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +41,7 @@ impl NodeInfo {
     pub fn of(node: &Node) -> Option<Self> {
         let spec = node.spec.clone().unwrap_or_default();
         let status = node.status.as_ref()?;
-        let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK_ANNOTATION)).map(String::as_str);
+        let risk = risk_level(|key| node.metadata.annotations.as_ref()?.get(key).map(String::as_str));
         let holding = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         let has = |is_this: &dyn Fn(&str) -> bool| holding.clone().any(|condition| is_this(&condition.type_));
         let (preferences, taints): (Vec<_>, _) =
@@ -41,7 +54,8 @@ impl NodeInfo {
             is_schedulable: has(&|kind| kind == "Ready") && spec.unschedulable != Some(true),
             // The conditions are those of Kubernetes' node problem detector.
             is_avoided: risk.is_some() || !preferences.is_empty() || has(&|kind| kind.starts_with("Frequent")),
-            is_failing: risk == Some("high") || has(&|kind| ["KernelDeadlock", "ReadonlyFilesystem"].contains(&kind)),
+            is_failing: risk == Some(RiskLevel::High)
+                || has(&|kind| ["KernelDeadlock", "ReadonlyFilesystem"].contains(&kind)),
         })
     }
 }

@@ -9,7 +9,7 @@ use icefield_api::RiskLevel;
 use serde_json::{Value, json};
 
 use crate::manifests::{Object, keys};
-use crate::model::RISK_ANNOTATION;
+use crate::model::risk_level;
 use crate::{ApiError, Kubernetes};
 
 const DISTRIBUTE: &str = "/spec/trafficPolicy/loadBalancer/localityLbSetting/distribute";
@@ -69,11 +69,7 @@ fn locality(node: &Object) -> Option<String> {
 }
 
 fn weight(node: &Object) -> f64 {
-    match node.annotation(RISK_ANNOTATION) {
-        None => 1.0,
-        Some("high") => RiskLevel::High.weight(),
-        Some(_) => RiskLevel::Raised.weight(),
-    }
+    risk_level(|key| node.annotation(key)).map_or(1.0, RiskLevel::weight)
 }
 
 /// Adds a pod on each of `hosts` to `zones`. Returns `None` if one has no locality: Istio would send it nothing.

@@ -39,7 +39,11 @@ pub(super) async fn reserve(
     let rollouts = rollouts::read(api, &Scope::default()).await?;
     for rollout in rollouts.iter().filter(|own| own.live.text("/kind") == "Deployment") {
         let expected = histories.get(&rollout.live.id()).and_then(|history| expected_replicas(history, now, ahead));
-        let count = expected.map_or(0, |expected| expected.saturating_sub(rollout.counts().desired));
+        let ObjectId { namespace, name, .. } = rollout.live.id();
+        // The maximum may have been lowered since the history's peak, or the autoscaler removed.
+        let autoscaler = api.get(&ObjectId::new("HorizontalPodAutoscaler", &namespace, &name)).await?;
+        let max = autoscaler.map_or(0, |autoscaler| autoscaler.count("/spec/maxReplicas"));
+        let count = expected.map_or(0, |expected| expected.min(max).saturating_sub(rollout.counts().desired));
         let desired = placeholders(rollout, count);
         let live = api.get(&desired.id()).await?;
         let is_own = |live: &Object| live.text("/metadata/ownerReferences/0/uid") == rollout.live.text("/metadata/uid");
@@ -49,7 +53,6 @@ pub(super) async fn reserve(
         let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION_NAME }, "value": PRIORITY, "preemptionPolicy": "Never" });
         api.apply(&Object(class)).await?;
         api.apply(&desired).await?;
-        let ObjectId { namespace, name, .. } = rollout.live.id();
         report(format!("{namespace}/{name}: reserved capacity for {count} more replicas"));
     }
     Ok(())
@@ -62,7 +65,7 @@ fn expected_replicas(history: &Series, now: u32, ahead: Millis) -> Option<u32> {
     let profile = Profile::fit(&Trace::of(&rows, STEP), &Autoscale::new(1, Service::MAX_REPLICAS))?;
     let offsets = profile.lookahead_offsets(seconds(ahead));
     let peak = offsets.map(|offset| profile.expected((now, *present), offset)).fold(0.0, f32::max);
-    // It never had more than its autoscaler's maximum.
+    // A forecast can overshoot, and capacity costs money.
     Some(peak.min(rows.iter().map(|(_, replicas)| *replicas).fold(0.0, f32::max)).round() as u32)
 }
 

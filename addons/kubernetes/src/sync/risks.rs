@@ -10,11 +10,11 @@ use serde_json::json;
 
 use crate::Kubernetes;
 use crate::manifests::{Object, keys};
-use crate::model::{RISK_ANNOTATION, engine_name};
+use crate::model::{PREDICTED_RISK_ANNOTATION, engine_name};
 use crate::prometheus::{Prometheus, Series, Times};
 
-/// The annotation that says why a node is at risk. A mark without it was set by somebody else, and stays.
-const REASON_ANNOTATION: &str = "icefield.dev/risk-reason";
+/// The annotation with the reason for a predicted risk.
+const REASON_ANNOTATION: &str = "icefield.dev/predicted-risk-reason";
 
 /// The time in which a signal counts once, in seconds. It is the range of the queries.
 const STEP: u32 = 600;
@@ -70,12 +70,11 @@ pub(super) async fn mark_nodes(
     for (at, (node, risk)) in nodes.iter_mut().zip(risks).enumerate() {
         let id = node.id();
         let level = risk.map(|risk| risk.level.to_string());
-        let marked = node.annotation(RISK_ANNOTATION);
         if !monitored.contains(&at) {
             report(format!("{}: has no recent metrics, so its risk is unchanged", id.name));
-        } else if marked != level.as_deref() && (marked.is_none() || node.annotation(REASON_ANNOTATION).is_some()) {
+        } else if node.annotation(PREDICTED_RISK_ANNOTATION) != level.as_deref() {
             let reason = risk.map(|risk| risk.to_string());
-            let annotations = json!({ RISK_ANNOTATION: level, REASON_ANNOTATION: reason });
+            let annotations = json!({ PREDICTED_RISK_ANNOTATION: level, REASON_ANNOTATION: reason });
             *node = api.patch(&id, &json!({ "metadata": { "annotations": annotations } })).await?;
             report(format!("{}: {}", id.name, reason.as_deref().unwrap_or("no longer at risk of failure")));
         }
