@@ -35,8 +35,9 @@ client {
 }
 "#;
 
-/// Values that Nomad would interpolate, or fail to.
-const INTERPOLATION: [System; 3] = [
+/// Variables that Nomad would set itself, interpolate, or fail to.
+const VARIABLES: [System; 4] = [
+    ("its files are in `PATH`", "path", "command -v serve >/dev/null && echo found || echo missing", ""),
     (
         "a variable with `${`",
         "braces",
@@ -57,7 +58,8 @@ cluster("shop")
 def shell(script):
     return exec(["/bin/busybox", "sh", "-c", script])
 migrate = job("migrate", run = shell(var("migration", default = "true").replace("+", " ")), retries = 0)
-service("web", run = shell("test $RELEASE != broken && exec nc -ll -p $PORT_MAIN -e echo $RELEASE"), replicas = 2, after = [migrate],
+service("web", run = shell("test $RELEASE != broken && exec nc -ll -p $PORT_MAIN -e echo $RELEASE"), after = [migrate],
+    replicas = var("replicas", default = 2),
     env = {"RELEASE": var("web", default = "1")}, ports = {"main": dynamic()}, health = tcp("main"), drain = "0s", stop_grace = "1s",
     memory = var("memory", default = "64MiB"), update = canary(manual_promotion = True, healthy_for = "1s", deadline = "30s"))
 if var("agent", default = True):
@@ -151,11 +153,12 @@ impl Drop for NomadCgroups {
 /// One test, because two Nomad clients on a machine would share their cgroups.
 #[test]
 fn nomad_deploys_updates_rolls_back_and_gives_the_same_environment() {
-    let systems = [&SYSTEMS[..], &INTERPOLATION].concat();
+    let systems = [&SYSTEMS[..], &VARIABLES].concat();
     let own = on_icefield(&systems);
     let mut lab = NomadLab::start();
     jobs_are_planned_updated_and_reverted(&mut lab);
     a_concurrent_change_is_not_overwritten(&lab);
+    failures_after_a_deployment_are_reported(&lab);
 
     declare(&lab.environment, &systems);
     for job in ["secret", "secret-file"] {
@@ -180,7 +183,12 @@ fn jobs_are_planned_updated_and_reverted(lab: &mut NomadLab) {
     lab.environment.set("NOMAD_TOKEN", &lab.token);
     assert_has(&lab.expect(1, "apply --yes -Dmemory=1TiB"), &["web: memory excludes 1 node"]);
     let failed = lab.expect(3, "apply --yes -Dmigration=exit+1");
-    assert_has(&failed, &["migrate: the job has failed", "web: waiting for migrate"]);
+    assert_has(
+        &failed,
+        &["migrate: the job has failed", "web: waiting for migrate", "rollout retry migrate --on nomad"],
+    );
+    assert_has(&lab.expect(3, "rollout retry migrate"), &["the job has failed"]);
+    assert_eq!(lab.get("job/shop-migrate/allocations").as_array().unwrap().len(), 2);
     lab.expect(0, "apply --yes");
     lab.assert_serves("1");
     assert_has(&lab.expect(0, "plan"), &["No changes."]);
@@ -191,9 +199,18 @@ fn jobs_are_planned_updated_and_reverted(lab: &mut NomadLab) {
     lab.assert_serves("2");
     lab.expect(0, "rollout undo web");
     lab.assert_serves("1");
+    assert_has(&lab.expect(1, "rollout undo web"), &["already at its last good revision"]);
+    lab.expect(4, "rollout retry web");
+    lab.expect(0, "rollout promote web");
+    lab.assert_serves("2");
+    lab.expect(0, "apply --yes -Dweb=2 -Dreplicas=1");
+    lab.expect(0, "rollout undo web");
+    wait_for("one replica of the first release", || lab.responses("shop-web") == ["`1`"]);
+    lab.expect(0, "apply --yes");
 
     assert_has(&lab.expect(3, "apply --yes -Dweb=broken -Dagent=False"), &["- job shop-agent", "rolling back"]);
-    wait_for("the rollback", || lab.expect(0, "status web").contains("done"));
+    wait_for("the rollback", || lab.expect(0, "status web").contains("rolled back"));
+    assert_has(&lab.expect(1, "rollout undo web"), &["already at its last good revision"]);
     lab.assert_serves("1");
     assert_eq!(lab.get("job/shop-agent")["Stop"], true);
     assert_has(&lab.expect(0, "apply --yes"), &["job shop-agent"]);
@@ -218,4 +235,25 @@ fn a_concurrent_change_is_not_overwritten(lab: &NomadLab) {
     });
     let outcome = apply.wait_with_output().unwrap();
     assert_has(&String::from_utf8_lossy(&outcome.stderr), &["conflicting job modify index"]);
+}
+
+fn failures_after_a_deployment_are_reported(lab: &NomadLab) {
+    let file = r#"
+cluster("late")
+def app(name, script, **more):
+    service(name, run = exec(["/bin/busybox", "sh", "-c", script]), stop_grace = "1s", drain = "0s", update = rolling(healthy_for = "1s"), **more)
+WAIT = "until test -e /alloc/fail; do sleep 1; done"
+app("crash", WAIT)
+app("deaf", "nc -ll -p $PORT_MAIN -e true & " + WAIT + "; kill $$!; sleep 999", ports = {"main": dynamic()}, health = tcp("main"))
+"#;
+    lab.environment.write("icefield.star", file);
+    lab.expect(0, "apply --yes");
+    for job in ["crash", "deaf"] {
+        let allocations = lab.get(&format!("job/late-{job}/allocations"));
+        lab.environment.write(&format!("nomad/alloc/{}/alloc/fail", text(&allocations[0]["ID"])), "");
+    }
+    wait_for("the crash loop", || lab.expect(0, "status crash").contains("is restarting"));
+    wait_for("the failing check", || lab.expect(0, "status deaf").contains("fails its readiness check"));
+    assert_has(&lab.expect(4, "apply --yes --timeout 3s"), &["crash: 0/1 healthy", "deaf: 0/1 healthy"]);
+    lab.nomad(&["job", "stop", "-detach", "late-crash", "late-deaf"]);
 }

@@ -7,7 +7,7 @@ use icefield::platform::{CompileTask, Platform, Task, run_forwarded, unsupported
 use icefield::{CommandError, addon};
 use icefield_platforms::command::{LoadedSpec, report, warn};
 
-use crate::{deploy, jobs};
+use crate::{deploy, jobs, rollout};
 
 const PLATFORM: Platform = Platform::Nomad;
 
@@ -46,9 +46,9 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
             runtime()?.block_on(deploy::deploy(&task, &loaded))
         }
         Task::Status { json: true, .. } => Err(unsupported("--json", PLATFORM)),
-        Task::Status { on, service, .. } => runtime()?.block_on(deploy::status(on, service.as_ref())),
+        Task::Status { on, service, .. } => runtime()?.block_on(rollout::status(on, service.as_ref())),
         Task::ControlRollout { on, service, rollout_request, timeout } => {
-            runtime()?.block_on(deploy::control_rollout(on, service, rollout_request, timeout))
+            runtime()?.block_on(rollout::control(on, service, rollout_request, timeout))
         }
         Task::Compile(task) => compile(&task).map(|()| 0),
         Task::Explain { .. } => Err(unsupported("`explain`", PLATFORM)),

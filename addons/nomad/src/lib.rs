@@ -1,9 +1,12 @@
-//! The Nomad add-on: [`jobs`] compiles a spec to jobs without I/O, and `deploy` registers and follows them through the HTTP API.
+//! The Nomad add-on: [`jobs`] compiles a spec to jobs without I/O. Through the HTTP API, `deploy` registers them, `state` follows
+//! them, and `rollout` rolls them back or retries them.
 
 mod cli;
 mod client;
 mod deploy;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 pub mod jobs;
+mod rollout;
+mod state;
 
 pub use cli::main;

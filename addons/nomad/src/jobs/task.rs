@@ -20,6 +20,19 @@ const DIRECTORIES: Directories = Directories {
     files: "/local/files",
 };
 
+/// The `PATH` of a task that declares none.
+const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Puts a program's `own` directories first in its `PATH`, as Icefield's agent does.
+fn prepend_to_path(own: &str, variables: &Variables, task: &mut api::Task) {
+    match task.env.get_mut("PATH") {
+        Some(declared) => *declared = format!("{own}:{declared}"),
+        // A template defines it, which `Env` would override.
+        None if variables.values.contains_key("PATH") => {}
+        None => task.env.extend([("PATH".to_owned(), format!("{own}:{SYSTEM_PATH}"))]),
+    }
+}
+
 /// Returns a template with Nomad's own delimiters.
 fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str) -> api::Template {
     let left_delim = "{{".into();
@@ -301,6 +314,12 @@ impl JobWriter<'_> {
         let process = &unit.process;
         self.findings.differ([
             (process.group.is_some() || !process.groups.is_empty(), "group, groups", "the user's own groups apply"),
+            (
+                !matches!(unit.run, Run::Container(_))
+                    && ["HOME", "USER", "LOGNAME"].iter().any(|name| unit.env.contains_key(*name)),
+                "env",
+                "the driver exec overrides HOME, USER and LOGNAME",
+            ),
             (!process.limits.is_empty(), "limits", "the task driver's defaults apply"),
             (
                 process.read_only_root && !matches!(unit.run, Run::Container(_)),
@@ -333,6 +352,7 @@ impl JobWriter<'_> {
             }
             Run::Package { package, .. } => {
                 self.package(package, "local/package", task);
+                prepend_to_path(&format!("{0}/bin:{0}", DIRECTORIES.package), variables, task);
                 task.config.entry("work_dir").or_insert(DIRECTORIES.package.into());
                 let program = words.first_mut()?;
                 let places = [
@@ -348,6 +368,7 @@ impl JobWriter<'_> {
                 let (_, path) = closure(&unit.run, &mut self.findings)?;
                 self.findings
                     .differs("nix()", "clients need Nix, the driver raw_exec, and a read-only host volume nix at /nix");
+                prepend_to_path(&format!("{path}/bin"), variables, task);
                 if let Some(program) = words.first_mut().filter(|program| !program.starts_with('/')) {
                     *program = format!("{path}/{}{program}", if program.contains('/') { "" } else { "bin/" });
                 }

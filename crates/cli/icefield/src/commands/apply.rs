@@ -216,9 +216,8 @@ pub(crate) async fn existing_failure(
 fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
     let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
     let hint = match first.split_once(' ') {
-        _ if on == Some(Platform::Nomad) => "see `nomad job status` for details; apply the file again to retry".into(),
-        _ if on.is_some() => {
-            format!("retry with `icefield rollout retry {} --on kubernetes`", first.trim_start_matches("job "))
+        _ if let Some(platform) = on => {
+            format!("retry with `icefield rollout retry {} --on {}`", first.trim_start_matches("job "), platform.name())
         }
         Some(("base", base)) => format!(
             "see `icefield node history NODE` for each node's result; retry with `icefield rollout retry base/{base}`"
