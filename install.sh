@@ -38,6 +38,7 @@ main() {
   esac
   programs=icefield
   for addon in "$@"; do
+    case "$programs " in *" icefield-$addon "*) continue ;; esac
     case $addon in
       kubernetes | nomad | quantum) programs="$programs icefield-$addon" ;;
       *) fail "unknown add-on $addon: must be kubernetes, nomad or quantum" ;;
@@ -54,6 +55,7 @@ main() {
   trap 'exit 1' INT TERM
   download SHA256SUMS
   for program in $programs; do
+    [ ! -d "$directory/$program" ] || fail "$directory/$program is a directory; nothing was installed"
     file=$program-$version-$system
     download "$file"
     grep -qxF "$(cd "$work" && checksum "$file")" "$work/SHA256SUMS" || fail "$file does not match SHA256SUMS; nothing was installed"

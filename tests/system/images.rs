@@ -87,9 +87,10 @@ fn the_packages_install_the_program() {
         done
         chmod -R u+w store
         export ICEFIELD_RELEASE_URL=file://$PWD
-        ICEFIELD_INSTALL_DIR=$PWD/bin sh install.sh nomad >&2
+        ICEFIELD_INSTALL_DIR=$PWD/bin sh install.sh nomad nomad >&2
         bin/icefield --version
         bin/icefield-nomad
+        ICEFIELD_INSTALL_DIR=$PWD sh install.sh 2>&1 | grep -q 'icefield is a directory'
         for addon in icefield-nomad-*; do echo damaged >>$addon; done
         ICEFIELD_INSTALL_DIR=$PWD/empty sh install.sh nomad 2>&1 | grep -q 'does not match SHA256SUMS'
         rmdir empty

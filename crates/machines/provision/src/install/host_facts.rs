@@ -36,14 +36,21 @@ impl Program {
     /// Computes the checksum of the binary at `path`.
     ///
     /// # Errors
-    /// The binary cannot be read.
+    /// The file cannot be read, or is neither an ELF binary nor a script with a shebang.
     pub fn read(path: &Path) -> io::Result<Self> {
         let hash = || {
             if !path.metadata()?.is_file() {
                 return Err(io::Error::other("the binary is not a file"));
             }
             let mut file = File::open(path)?;
+            let mut magic = Vec::new();
+            file.by_ref().take(4).read_to_end(&mut magic)?;
+            // The machine's shell would run any other file as a script, as root.
+            if !magic.starts_with(b"\x7fELF") && !magic.starts_with(b"#!") {
+                return Err(io::Error::other("not a Linux executable"));
+            }
             let mut hash = Context::new(&SHA256);
+            hash.update(&magic);
             let mut piece = vec![0; 256 << 10];
             loop {
                 match file.read(&mut piece)? {
