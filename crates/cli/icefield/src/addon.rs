@@ -93,9 +93,16 @@ pub(crate) fn forward(name: &str) -> CommandError {
 pub fn command(name: &str) -> Result<process::Command, CommandError> {
     let program = program_name(name);
     let path = find_program(&program).ok_or_else(|| {
+        let hint = if cfg!(feature = "linux") {
+            format!(
+                "run a release's `install.sh {name}`, or in a checkout: cargo install --locked --path addons/{name}"
+            )
+        } else {
+            "this icefield is only a client; the add-ons are built only for Linux".to_owned()
+        };
         CommandError::new(format!("the add-on {program} is not installed"))
             .cause("not found next to the icefield binary or in PATH")
-            .hint(format!("in a checkout of Icefield, run: cargo install --locked --path addons/{name}"))
+            .hint(hint)
     })?;
     let mut command = process::Command::new(path);
     if let Some(input) = crate::stdin::replay()? {

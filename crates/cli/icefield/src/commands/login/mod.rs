@@ -67,10 +67,10 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     if !trust.bundle.contains(token.authority()) {
         return Err(CommandError::new("the cluster's CA bundle does not contain the CA pinned in the token"));
     }
+    let count = servers.servers.len();
     // The URLs that the user gave are known to work from here, so they come first.
     let others = servers.servers.into_iter().map(|server| server.api).filter(|known| !urls.contains(known));
     let all: Vec<String> = urls.iter().cloned().chain(others).collect();
-    let count = all.len();
     LoginFile::new(all, trust, token.reveal()).save()?;
     let servers = crate::render::count(count as u64, "server");
     output::line(&format!(
