@@ -203,17 +203,24 @@ fn jobs_are_planned_updated_and_reverted(lab: &mut NomadLab) {
     lab.expect(4, "rollout retry web");
     lab.expect(0, "rollout promote web");
     lab.assert_serves("2");
-    lab.expect(0, "apply --yes -Dweb=2 -Dreplicas=1");
+    // Nomad keeps only six versions, and each count is one.
+    for replicas in [1, 2, 1, 2, 1, 2, 1] {
+        lab.expect(0, &format!("apply --yes -Dweb=2 -Dreplicas={replicas}"));
+    }
     lab.expect(0, "rollout undo web");
     wait_for("one replica of the first release", || lab.responses("shop-web") == ["`1`"]);
     lab.expect(0, "apply --yes");
+    assert_has(&lab.expect(1, "rollout undo web"), &["no earlier revision"]);
 
     assert_has(&lab.expect(3, "apply --yes -Dweb=broken -Dagent=False"), &["- job shop-agent", "rolling back"]);
     wait_for("the rollback", || lab.expect(0, "status web").contains("rolled back"));
+    assert_eq!(lab.get("job/shop-agent")["Stop"], true);
+    lab.nomad(&["system", "gc"]);
     assert_has(&lab.expect(1, "rollout undo web"), &["already at its last good revision"]);
     lab.assert_serves("1");
-    assert_eq!(lab.get("job/shop-agent")["Stop"], true);
-    assert_has(&lab.expect(0, "apply --yes"), &["job shop-agent"]);
+    let applied = lab.expect(0, "apply --yes");
+    assert!(applied.contains("job shop-agent") && !applied.contains("job shop-migrate"), "{applied}");
+    assert_has(&lab.expect(0, "status web"), &["done"]);
     assert_eq!(lab.get("job/shop-agent")["Stop"], false);
 }
 

@@ -62,9 +62,12 @@ impl Nomad {
         Ok(jobs)
     }
 
-    /// Registers a job. Nomad rejects it unless `JobModifyIndex` is still `index`, which is 0 for a new job.
-    pub(super) async fn register(&self, job: &Value, index: u64) -> Result<(), CommandError> {
-        self.post("jobs", &json!({ "Job": job, "EnforceIndex": true, "JobModifyIndex": index })).await.map(drop)
+    /// Registers `job` as the version after `live`, which is null for a new job, and returns it as Nomad has stored it. Nomad rejects it
+    /// if the job has changed since `live` was read.
+    pub(super) async fn register(&self, job: &Value, live: &Value) -> Result<Value, CommandError> {
+        let index = live["JobModifyIndex"].as_u64().unwrap_or(0);
+        self.post("jobs", &json!({ "Job": job, "EnforceIndex": true, "JobModifyIndex": index })).await?;
+        self.get(&job_path(text(&job["ID"]), "")).await
     }
 
     pub(super) async fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CommandError> {

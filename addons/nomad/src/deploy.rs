@@ -11,6 +11,7 @@ use icefield_spec::ServiceName;
 use serde_json::{Value, json};
 
 use crate::client::{Nomad, job_path, text};
+use crate::history::{Tag, roll_out};
 use crate::jobs::{DeclaredJob, STACK, compile};
 use crate::rollout::ATTEMPT;
 use crate::state::{JobState, state, view};
@@ -20,9 +21,9 @@ struct PlannedJob<'a> {
     declared: &'a DeclaredJob,
     /// The job as it is to be registered.
     job: Value,
-    /// The modify index for check-and-set registration; `None` if the job is unchanged.
-    check_index: Option<u64>,
-    is_new: bool,
+    /// The job as Nomad has it; null if it is new.
+    live: Value,
+    is_changed: bool,
     /// The reasons why allocations would not be placed.
     placement_failures: Vec<String>,
 }
@@ -57,8 +58,7 @@ async fn plan_job<'a>(
     });
     // A daemon's constraints are meant to exclude nodes.
     let placement_failures = if declared.job.r#type == "system" { Vec::new() } else { placement_failures.collect() };
-    let check_index = (plan["Diff"]["Type"] != "None").then(|| plan["JobModifyIndex"].as_u64().unwrap_or(0));
-    Ok(PlannedJob { declared, job, check_index, is_new: live.is_null(), placement_failures })
+    Ok(PlannedJob { declared, job, live, is_changed: plan["Diff"]["Type"] != "None", placement_failures })
 }
 
 /// Prints the plan for a spec and, for `apply`, applies it.
@@ -73,8 +73,8 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     }
     let mut stopped = nomad.managed_jobs().await?;
     stopped.retain(|job| job["Meta"][STACK] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
-    let changed = planned.iter().filter(|job| job.check_index.is_some());
-    let changes = changed.map(|job| (if job.is_new { "+" } else { "~" }, job.declared.job.id.as_str()));
+    let changed = planned.iter().filter(|job| job.is_changed);
+    let changes = changed.map(|job| (if job.live.is_null() { "+" } else { "~" }, job.declared.job.id.as_str()));
     let changes: Vec<_> = changes.chain(stopped.iter().map(|job| ("-", text(&job["ID"])))).collect();
     if matches!(intent, Intent::Plan { json: true }) {
         output::json(&json!({ "schema": 1, "changes": changes, "differences": summary(&jobs.differences) }))?;
@@ -99,11 +99,14 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     if !changes.is_empty() {
         confirm(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
     }
-    if limit.is_none() && planned.iter().any(|job| job.check_index.is_some() && !job.declared.after.is_empty()) {
+    if limit.is_none() && planned.iter().any(|job| job.is_changed && !job.declared.after.is_empty()) {
         return Err(CommandError::new("this command enforces the order of `after` itself, so it must wait")
             .hint("remove --no-wait"));
     }
     for job in &stopped {
+        // Nomad would keep the job for ever.
+        Tag::Applied.remove(&nomad, job).await?;
+        Tag::LastGood.remove(&nomad, job).await?;
         nomad.send(reqwest::Method::DELETE, &job_path(text(&job["ID"]), ""), None).await?;
     }
     let mut versions = BTreeMap::new();
@@ -125,7 +128,7 @@ async fn advance(
         states.insert(name.clone(), state(nomad, job).await?);
     }
     let mut tally = Tally::default();
-    for PlannedJob { declared: DeclaredJob { name, after, .. }, job, check_index, .. } in planned {
+    for PlannedJob { declared: DeclaredJob { name, after, .. }, job, live, is_changed, .. } in planned {
         if versions.contains_key(name) {
             continue;
         }
@@ -137,10 +140,16 @@ async fn advance(
             tally.waiting.push(format!("{name}: waiting for {other}"));
             continue;
         }
-        if let Some(index) = check_index {
-            nomad.register(job, *index).await?;
-        }
-        versions.insert(name.clone(), nomad.get(&job_path(text(&job["ID"]), "")).await?);
+        let version = if *is_changed {
+            roll_out(nomad, job, live).await?
+        } else {
+            // The file may now declare what was rolled back to.
+            if !Tag::Applied.is_on(live) {
+                Tag::Applied.set(nomad, live).await?;
+            }
+            live.clone()
+        };
+        versions.insert(name.clone(), version);
         tally.waiting.push(format!("{name}: starting"));
     }
     Ok(view(states.iter().map(|(name, state)| (name.as_str(), state)), tally))

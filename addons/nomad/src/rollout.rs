@@ -7,17 +7,15 @@ use std::time::Duration;
 use icefield::platform::{OnArgs, Platform, RolloutRequest, Tally, follow, unknown_service};
 use icefield::{CommandError, output};
 use icefield_spec::ServiceName;
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Nomad, job_path, text};
+use crate::history::{Tag, revision, roll_out};
 use crate::jobs::SERVICE;
 use crate::state::{JobState, deployment, state, view};
 
 /// The key of a job's `Meta` that counts its retries. Nomad does not run an unchanged job again.
 pub(crate) const ATTEMPT: &str = "icefield_attempt";
-/// The tag of the version that the last `rollout undo` has registered. Unlike `Meta`, a tag restarts no task.
-const ROLLBACK_TAG: &str = "icefield-rollback";
 
 /// Looks up a job by service name or job ID.
 async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandError> {
@@ -88,68 +86,51 @@ pub(crate) async fn control(
     .await
 }
 
-/// Returns why a job was rolled back to its present version; `None` if that version is no rollback.
+/// Returns why the present version of a job is not the applied one; `None` if it is no rollback.
 async fn rollback_reason(nomad: &Nomad, job: &Value) -> Result<Option<String>, CommandError> {
-    if job["VersionTag"]["Name"] == ROLLBACK_TAG {
-        return Ok(Some("a user ran `rollout undo`".into()));
-    }
-    let Some(previous) = earlier_versions(nomad, job).await?.into_iter().next() else { return Ok(None) };
-    // Only the description tells an automatic revert from other failures.
-    let description = deployment(nomad, &previous).await?.map(|failed| text(&failed["StatusDescription"]).to_owned());
-    Ok(description.filter(|description| description.contains(" - rolling back to job version")))
+    let applied = Tag::Applied.find(nomad, job).await?;
+    let Some(applied) = applied.filter(|applied| applied["Version"] != job["Version"]) else { return Ok(None) };
+    Ok(match deployment(nomad, &applied).await? {
+        Some(failed) if failed["Status"] == "failed" => Some(text(&failed["StatusDescription"]).to_owned()),
+        _ => (revision(&applied) != revision(job)).then(|| "it differs from the applied file".to_owned()),
+    })
 }
 
-/// Returns the retained versions before that of `job`, newest first.
-async fn earlier_versions(nomad: &Nomad, job: &Value) -> Result<Vec<Value>, CommandError> {
-    let mut response = nomad.get(&job_path(text(&job["ID"]), "/versions")).await?;
-    let Some(Value::Array(mut versions)) = response.get_mut("Versions").map(Value::take) else { return Ok(Vec::new()) };
-    versions.retain(|earlier| earlier["Version"].as_u64() < job["Version"].as_u64());
-    Ok(versions)
-}
-
-fn revision(job: &Value) -> Option<&Value> {
-    job["TaskGroups"][0]["Tasks"].as_array()?.iter().find_map(|task| task["Env"].get("ICEFIELD_REVISION"))
-}
-
-/// Registers `version` as the successor of `job`, with the replica count of `job`.
-async fn replace(nomad: &Nomad, job: &Value, mut version: Value) -> Result<(), CommandError> {
-    if let Some(count) = version.pointer_mut("/TaskGroups/0/Count") {
-        *count = job["TaskGroups"][0]["Count"].clone();
-    }
+/// Returns a stored version as one that can be registered again.
+fn renewed(mut version: Value) -> Value {
     version["Stable"] = false.into();
+    version["Stop"] = false.into();
     version["VersionTag"] = Value::Null;
-    nomad.register(&version, job["JobModifyIndex"].as_u64().unwrap_or(0)).await
+    version
 }
 
 async fn undo(nomad: &Nomad, job: &Value, service: &ServiceName) -> Result<(), CommandError> {
     if rollback_reason(nomad, job).await?.is_some() {
         return Err(CommandError::new(format!("{service} is already at its last good revision; apply another one")));
     }
-    let versions = earlier_versions(nomad, job).await?;
-    let was_tagged = versions.iter().any(|version| version["VersionTag"]["Name"] == ROLLBACK_TAG);
-    let good = versions.into_iter().find(|version| version["Stable"] == true && revision(version) != revision(job));
-    let good = good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to roll back to")))?;
-    replace(nomad, job, good).await?;
-    let tag = job_path(text(&job["ID"]), &format!("/versions/{ROLLBACK_TAG}/tag"));
-    if was_tagged {
-        nomad.send(Method::DELETE, &tag, None).await?;
+    let good = Tag::LastGood.find(nomad, job).await?.filter(|good| revision(good) != revision(job));
+    let mut good =
+        good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to roll back to")))?;
+    if let Some(count) = good.pointer_mut("/TaskGroups/0/Count") {
+        *count = job["TaskGroups"][0]["Count"].clone();
     }
-    nomad.post(&tag, &json!({ "Version": job["Version"].as_u64().unwrap_or(0) + 1 })).await.map(drop)
+    nomad.register(&renewed(good), job).await.map(drop)
 }
 
 async fn retry(nomad: &Nomad, job: &Value, service: &ServiceName) -> Result<(), CommandError> {
-    if rollback_reason(nomad, job).await?.is_some()
-        && let Some(undone) = earlier_versions(nomad, job).await?.into_iter().next()
+    let next = if rollback_reason(nomad, job).await?.is_some()
+        && let Some(applied) = Tag::Applied.find(nomad, job).await?
     {
-        return replace(nomad, job, undone).await;
-    }
-    if !matches!(state(nomad, job).await?, JobState::Failed(_)) {
+        applied
+    } else if matches!(state(nomad, job).await?, JobState::Failed(_)) {
+        let attempt = text(&job["Meta"][ATTEMPT]).parse::<u32>().unwrap_or(1).saturating_add(1);
+        let mut next = job.clone();
+        next["Meta"][ATTEMPT] = attempt.to_string().into();
+        next
+    } else {
         return Err(CommandError::new(format!("{service} has neither failed nor been rolled back")));
-    }
-    let attempt = text(&job["Meta"][ATTEMPT]).parse::<u32>().unwrap_or(1).saturating_add(1);
-    let mut next = job.clone();
-    next["Meta"][ATTEMPT] = attempt.to_string().into();
-    replace(nomad, job, next).await
+    };
+    roll_out(nomad, &renewed(next), job).await.map(drop)
 }
 
 async fn promote(nomad: &Nomad, job: &Value, service: &ServiceName) -> Result<(), CommandError> {
