@@ -186,6 +186,7 @@ fn backups_on_a_removed_node_are_replaced_at_once() {
     let mut world = World::settled(&one_database(3, BackupPolicy::default()));
     back_up(&mut world, "db/0").unwrap();
     let node = holder(&world);
+    world.run(1_000);
     world.propose(Command::Node { at: world.time(), node, action: NodeAction::ForceRemove });
     assert_eq!(world.status().backups[0].latest, None);
     world.until(5_000, |world| world.status().backups[0].latest.is_some());

@@ -68,8 +68,8 @@ enum NodeCommand {
     },
     /// Removes a node that is lost, or drained and empty
     ///
-    /// Replicas with volumes on it wait for their data until `icefield backup restore` or `icefield volume release`. The node joins again
-    /// when its agent is restarted.
+    /// Replicas with volumes on it wait for their data until `icefield backup restore` or `icefield volume release`. To bring the node
+    /// back, run `icefield install --rejoin`.
     Remove {
         /// The node
         node: Name,
