@@ -72,6 +72,10 @@ fn a_database_never_runs_on_older_data_whatever_is_restored_or_applied() {
     for seed in [973, 1_857, 3_481, 3_636, 3_882] {
         restores::run(seed).unwrap();
     }
+    // In these, a second restore goes back to the history that the first one has abandoned.
+    for seed in [474, 2_212] {
+        restores::run(seed).unwrap();
+    }
 }
 
 fn assert_volumes_are_restored_exactly(seeds: Range<u64>) {

@@ -73,6 +73,11 @@ impl Epoch {
     /// The epoch of a new volume.
     pub const FIRST: Self = Self(1);
 
+    /// Returns the epoch with this number.
+    pub const fn new(number: u64) -> Self {
+        Self(number)
+    }
+
     /// Returns the following epoch.
     #[must_use]
     pub const fn next(self) -> Self {

@@ -90,6 +90,7 @@ use std::sync::Arc;
 
 use icefield_api::{ClusterVersion, GitopsStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
 use icefield_placement::ReplicaId;
+use icefield_plan::Epoch;
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -160,6 +161,9 @@ pub struct State {
     pub jobs: BTreeMap<ServiceName, JobRecord>,
     /// The number of attempts of jobs so far, and the index of the next one.
     pub attempts: u32,
+    /// The lowest epoch that a volume gets from now on; `None` unless the state was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_volume_epoch: Option<Epoch>,
     /// The newest version that all servers support. It only rises; see [`Command::required_version`].
     pub cluster_version: ClusterVersion,
     /// The machine conditions that have been reported as events. Storing them prevents duplicate events after a leader change.

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_plan::GenerationNumber;
+use icefield_plan::{Epoch, GenerationNumber};
 use icefield_spec::Timestamp;
 
 use super::State;
@@ -17,7 +17,8 @@ impl State {
     ///
     /// Agents may have received newer generations than this state knows, and they reject lower numbers. The same applies to job attempts.
     /// So the counters jump by more than the cluster can have issued since, and at least to the current time, which also puts them above
-    /// those of another cluster restored from the same backup.
+    /// those of another cluster restored from the same backup. New epochs of volumes start at the current time, too. Otherwise, a later
+    /// restore of a backup from the abandoned history would take their copies for outdated.
     ///
     /// `me` is the only server of the new cluster, `at` the time.
     pub fn reset_after_restore(&mut self, me: &str, at: Timestamp) {
@@ -28,9 +29,15 @@ impl State {
         self.begin_recovery(at);
         let seconds = u32::try_from((at.millis() / 1_000).saturating_sub(YEAR_2026)).unwrap_or(0);
         self.attempts = seconds.max(self.attempts.saturating_add(MIN_GENERATION_JUMP as u32));
+        self.min_volume_epoch = self.min_volume_epoch.max(Some(Epoch::new(seconds.into())));
         if !self.trust.is_empty() {
             Arc::make_mut(&mut self.trust).reset_after_restore(me, at);
         }
+    }
+
+    /// Returns the epoch for the copy of a volume that succeeds one with `epoch`.
+    pub(super) fn epoch_after(&self, epoch: Epoch) -> Epoch {
+        epoch.next().max(self.min_volume_epoch.unwrap_or(Epoch::FIRST))
     }
 
     /// Drops everything that is sealed, because nobody has the key: the secrets and the CA.

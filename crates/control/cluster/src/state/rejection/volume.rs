@@ -26,6 +26,10 @@ pub enum VolumeRejection {
     InService { owner: VolumeOwner, node: Name },
     #[error("{owner} uses its volumes on {node}; only orphaned volumes can be removed")]
     InUse { owner: VolumeOwner, node: Name },
+    #[error(
+        "the volume of {owner} is missing on {node}, so this copy may be its last; restore or release that volume first"
+    )]
+    CurrentCopyMissing { owner: VolumeOwner, node: Name },
     #[error("{owner} has no such volumes on {node}; `icefield volume list` shows all")]
     NotThere { owner: VolumeOwner, node: Name },
     #[error("{owner} has several volumes {key:?} on {node}; choose one with --id: {}", list(.ids))]

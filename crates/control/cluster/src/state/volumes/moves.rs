@@ -81,7 +81,7 @@ impl State {
         }
         let owners = self.moving_with(owner);
         let records = owners.iter().flat_map(|owner| self.volumes.attached(owner));
-        let epochs = records.map(|record| (record.id, record.epoch.next())).collect();
+        let epochs = records.map(|record| (record.id, self.epoch_after(record.epoch))).collect();
         self.moves.insert(
             replica,
             VolumeMove {

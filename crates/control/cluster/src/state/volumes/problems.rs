@@ -40,8 +40,8 @@ impl State {
             self.volumes.attached(owner).find_map(|record| Some((record, self.cause(owner, record)?)))?;
         let alternatives = match cause {
             Cause::Rival(_) => None,
+            Cause::Fault(VolumeFault::Missing) | Cause::NodeRemoved => self.recovery_hint(owner),
             Cause::Fault(_) | Cause::NodeUndeclared => self.restore_hint(owner),
-            Cause::NodeRemoved => self.recovery_hint(owner),
         };
         Some(VolumeProblem { owner, record, cause, alternatives })
     }
@@ -78,9 +78,11 @@ impl State {
         Some(format!("`icefield backup restore {named}` restores its last backup"))
     }
 
-    /// Describes the command that returns to the newest copy that a move has left behind, if the node of `owner` is unavailable.
+    /// Describes the command that returns to the newest copy that a move has left behind, if the volume of `owner` or its node is gone.
     pub(super) fn outdated_copy_hint(&self, owner: &VolumeOwner) -> Option<String> {
-        let current = self.volumes.attached(owner).find(|record| !self.is_available(&record.node))?;
+        let is_gone =
+            |record: &&VolumeRecord| !self.is_available(&record.node) || record.fault == Some(VolumeFault::Missing);
+        let current = self.volumes.attached(owner).find(is_gone)?;
         let copies = self.volumes.of(owner).iter().filter(|copy| {
             copy.id == current.id
                 && copy.orphan_reason() == Some(OrphanReason::Outdated)

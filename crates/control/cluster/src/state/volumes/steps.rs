@@ -228,8 +228,9 @@ impl State {
                 return Err(VolumeRejection::Undeclared { owner: owner(), key: key.clone() });
             }
             // A copy that was sent has the next epoch, even if no node has reported it.
-            let known = if newer_on.is_some() { newest.epoch.max(record.epoch.next()) } else { newest.epoch };
-            chosen.insert(record.id, known.next());
+            let known =
+                if newer_on.is_some() { newest.epoch.max(self.epoch_after(record.epoch)) } else { newest.epoch };
+            chosen.insert(record.id, self.epoch_after(known));
         }
         // Otherwise the owner would get an empty volume for this key.
         let mut needed = all.iter().filter(|record| record.is_current() && !record.is_new() && !record.detachable);
@@ -298,6 +299,15 @@ impl State {
         }
         if meant.iter().all(|record| record.is_attached()) {
             return Err(VolumeRejection::InUse { owner: owner.clone(), node: node.clone() }.into());
+        }
+        let is_missing = |record: &VolumeRecord| record.fault == Some(VolumeFault::Missing);
+        let missing = self.volumes.of(owner).iter().find(|current| {
+            current.is_current()
+                && is_missing(current)
+                && meant.iter().any(|copy| copy.id == current.id && !is_missing(copy))
+        });
+        if let Some(missing) = missing {
+            return Err(VolumeRejection::CurrentCopyMissing { owner: owner.clone(), node: missing.node.clone() }.into());
         }
         self.volumes.edit(owner, |records| {
             let orphans = records.iter_mut().filter(|record| is_meant(record) && !record.is_attached());
