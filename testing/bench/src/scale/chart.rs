@@ -14,6 +14,9 @@ const PANELS: [Panel; 4] = [
     ("A new leader knows the fleet (s)", |fleet| fleet.seconds(NEW_LEADER)),
 ];
 
+const LEGEND: &str =
+    r##"<tspan dx="20" fill="#1565c0">● this build</tspan><tspan dx="20" fill="#888">● baseline</tspan>"##;
+
 /// Returns an SVG image with linear axes that start at zero.
 pub(super) fn draw(fleets: &[FleetResult], baseline: &[FleetResult]) -> Result<String, fmt::Error> {
     let all = || fleets.iter().chain(baseline);
@@ -22,9 +25,10 @@ pub(super) fn draw(fleets: &[FleetResult], baseline: &[FleetResult]) -> Result<S
     let mut svg = String::from(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 800 520" font-family="sans-serif" font-size="13">
 <rect width="800" height="520" fill="#fff"/>
-<text x="400" y="508" text-anchor="middle">thousands of nodes <tspan dx="20" fill="#1565c0">● this build</tspan><tspan dx="20" fill="#888">● baseline</tspan></text>
 "##,
     );
+    let legend = if baseline.is_empty() { "" } else { LEGEND };
+    writeln!(svg, r#"<text x="400" y="508" text-anchor="middle">thousands of nodes{legend}</text>"#)?;
     for ((title, value), at) in PANELS.into_iter().zip(0..) {
         let highest = all().map(value).fold(f64::MIN_POSITIVE, f64::max);
         let y = |fleet: &FleetResult| (210.0 - 155.0 * value(fleet) / highest).round();
