@@ -31,7 +31,6 @@ impl State {
         let returns = self.world.node(node).host.is_none() && present;
         self.world.set_node(node, host);
         self.reset_node(node);
-        self.work_queue.nodes.insert(node);
         if returns {
             self.place_waiting(node, current);
             return;
@@ -105,7 +104,7 @@ impl State {
         Some(ports_kept(&group.demand, &group.fixed, self.ports(node), assignment))
     }
 
-    /// Places a desired replica where `current` has it.
+    /// Places a desired replica where `current` has it, and queues its node for the next pass if that violates a rule.
     pub(super) fn place_as_current(&mut self, key: ReplicaKey, current: &Placement) {
         self.work_queue.unplaced.remove(&key);
         self.work_queue.outdated.remove(&key);
@@ -175,4 +174,21 @@ fn ports_kept(demand: &Demand, fixed: &[PortClaim], ports: &PortSet, assignment:
 fn fits(demand: &Demand, ports: &[u16], assignment: &Assignment) -> bool {
     let names = demand.ports.keys().zip(ports);
     names.into_iter().all(|(name, port)| *port != 0 && assignment.ports.get(name) == Some(port))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::examples::{spread, three};
+    use crate::fleet::demand;
+
+    #[test]
+    fn a_valid_placement_is_loaded_without_being_checked_twice() {
+        let mut web = demand(3);
+        // A replica at a limit would be unbound for a second check.
+        web.rules.spread = vec![spread("node", Some(1))];
+        let mut fleet = three();
+        fleet.add_service("web", [web]);
+        fleet.put("web/0", "n1", "one", &[]).put("web/1", "n2", "one", &[]).put("web/2", "n3", "one", &[]);
+        assert_eq!(fleet.engine().with_decision(|state, _, _, _| state.touched_replicas().count()), 0);
+    }
 }
