@@ -24,7 +24,12 @@ use crate::mesh::{MeshTargets, virtual_endpoints};
 use crate::servers::{Servers, retry_delay};
 
 /// The ready replicas of each service whose endpoints are known.
-pub(crate) type ReadyEndpoints = BTreeMap<ServiceName, Vec<Endpoint>>;
+#[derive(Debug)]
+pub(crate) struct ReadyEndpoints {
+    pub(crate) services: BTreeMap<ServiceName, Vec<Endpoint>>,
+    /// True until a server responds. The cache on disk may lack the last changes before a crash or a power cut.
+    pub(crate) is_cached: bool,
+}
 
 /// Watches service endpoints and updates the DNS zone. In a large cluster, it watches only the services that are queried.
 #[derive(Debug)]
@@ -85,7 +90,7 @@ impl Discovery {
             dirs: dirs.clone(),
             timings,
             zone,
-            ready: watch::Sender::new(known.services.clone()),
+            ready: watch::Sender::new(ReadyEndpoints { services: known.services.clone(), is_cached: true }),
             known,
             names,
             mesh: Arc::default(),
@@ -225,6 +230,7 @@ impl Discovery {
             changed |= self.set(&service, Some(list.endpoints));
             self.revisions.insert(service, list.revision);
         }
+        self.ready.send_if_modified(|ready| std::mem::take(&mut ready.is_cached));
         changed
     }
 
@@ -262,8 +268,8 @@ impl Discovery {
         let has_changed = before != endpoints;
         self.ready.send_if_modified(|ready| {
             match endpoints {
-                Some(endpoints) => ready.insert(service.clone(), endpoints),
-                None => ready.remove(service),
+                Some(endpoints) => ready.services.insert(service.clone(), endpoints),
+                None => ready.services.remove(service),
             };
             has_changed
         });
@@ -351,8 +357,11 @@ mod tests {
         assert!(discovery.apply_update(parsed(update(&["db"], &[("db", 0)]))), "what is not named is gone");
         assert_eq!(discovery.known.services.keys().collect::<Vec<_>>(), ["db"]);
         assert!(discovery.write());
-        let next = Discovery::open(&dirs, Timings::default());
+        let mut next = Discovery::open(&dirs, Timings::default());
         assert_eq!(next.known, discovery.known);
+        assert!(next.ready.borrow().is_cached);
+        assert!(!next.apply_update(parsed(update(&["db"], &[("db", 0)]))));
+        assert!(!next.ready.borrow().is_cached, "a response without changes confirms the cache");
         std::fs::write(dirs.services(), "junk").unwrap();
         assert_eq!(Discovery::open(&dirs, Timings::default()).known, KnownEndpoints::default());
     }

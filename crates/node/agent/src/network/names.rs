@@ -17,12 +17,14 @@ pub(super) fn backends(network: &NodeNetwork, ready: &ReadyEndpoints) -> BTreeMa
     for (name, service) in &network.services {
         let Some(dns) = &service.dns else { continue };
         let placed = service.replicas.iter().filter(|replica| !replica.terminating);
+        let endpoints = ready.services.get(name);
         let listed: BTreeSet<_> =
-            ready.get(name).into_iter().flatten().map(|endpoint| (endpoint.index, &endpoint.node)).collect();
+            endpoints.into_iter().flatten().map(|endpoint| (endpoint.index, &endpoint.node)).collect();
         let healthy = placed.clone().filter(|replica| listed.contains(&(replica.index, &replica.node.name)));
         let mut indexes: BTreeSet<ReplicaIndex> = healthy.map(|replica| replica.index).collect();
-        // After a boot without servers, readiness may be unknown.
-        if !ready.contains_key(name) || dns.route_unready && (dns.headless || indexes.is_empty()) {
+        // After a boot without servers, readiness may be unknown or outdated. That must not cut off a service.
+        let is_unknown = endpoints.is_none() || ready.is_cached && indexes.is_empty();
+        if is_unknown || dns.route_unready && (dns.headless || indexes.is_empty()) {
             indexes = placed.map(|replica| replica.index).collect();
         }
         backends.insert(name.clone(), indexes);
@@ -99,4 +101,40 @@ fn endpoint(config: &DatapathConfig, replica: &NetworkReplica) -> Option<Endpoin
         zone: None,
         weight: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// Returns the backends of a service with the replicas 0 and 1, if those in `ready` are listed as ready.
+    fn backends_if(ready: &[u32], is_cached: bool) -> Vec<String> {
+        let node = json!({ "name": "n1", "host": "10.0.0.1", "subnet": "10.65.0.0/24", "link": {} });
+        let replicas = [0, 1].map(|index| json!({ "index": index, "node": node, "ports": {}, "terminating": false }));
+        let web = json!({
+            "dns": {}, "replicas": replicas, "open_to_namespace": true, "callers": [], "in_mesh": false, "mesh_only": false,
+        });
+        let network = json!({
+            "settings": {}, "node": node, "services": { "web": web }, "peers": {}, "relayed_agents": {}, "private_ports": {},
+        });
+        let endpoint = |index| json!({ "index": index, "node": "n1", "address": "10.0.0.1", "ports": {} });
+        let services = from_value(json!({ "web": Vec::from_iter(ready.iter().map(endpoint)) })).unwrap();
+        let backends = backends(&from_value(network).unwrap(), &ReadyEndpoints { services, is_cached });
+        backends.values().flatten().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn only_ready_replicas_get_traffic() {
+        assert_eq!(backends_if(&[1], false), ["1"]);
+        assert_eq!(backends_if(&[1], true), ["1"]);
+        assert!(backends_if(&[], false).is_empty());
+    }
+
+    #[test]
+    fn an_outdated_cache_does_not_cut_off_a_service() {
+        assert_eq!(backends_if(&[], true), ["0", "1"]);
+        assert_eq!(backends_if(&[2], true), ["0", "1"]);
+    }
 }
