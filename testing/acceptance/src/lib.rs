@@ -28,7 +28,7 @@ mod wait;
 mod watchdog;
 
 pub use gateways::GatewayFleet;
-pub use machine::{Machine, Network, Shell};
+pub use machine::{Machine, Network, Shell, faketime};
 pub use operation::{BackupFault, Operation, Target};
 pub use scenario::Scenario;
 pub use wait::wait_for;

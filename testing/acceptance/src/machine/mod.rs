@@ -107,8 +107,13 @@ impl Machine {
             // A release is tested byte for byte, so it is not stripped.
             let copy = self.shell().host_path(PROGRAM);
             stdout_of(Command::new("install").arg("--mode=755").arg(program).arg(copy)).unwrap();
-            return;
+        } else {
+            self.copy_dynamic_program();
         }
+    }
+
+    /// Puts the `icefield` that Cargo has built into the machine's `PATH`. Unlike a release, it is not static, so `LD_PRELOAD` works.
+    pub fn copy_dynamic_program(&self) {
         // Tests are in target/PROFILE/deps.
         self.copy_program_from(&std::env::current_exe().unwrap().with_file_name("../icefield"));
     }
@@ -245,4 +250,10 @@ impl Drop for Container {
 fn cgroup_root() -> PathBuf {
     let mut roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from).into_iter();
     roots.find(|root| root.join("cgroup.controllers").exists()).expect("cgroup v2 is not mounted")
+}
+
+/// Returns the environment variables that shift the wall clock by `offset`, such as `+2m`, for [`Machine::copy_dynamic_program`].
+pub fn faketime(offset: &str) -> String {
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    format!("LD_PRELOAD={library} FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
 }

@@ -1,7 +1,7 @@
 //! Faults that heartbeats do not reveal raise conditions, which clear when their causes do.
 
 mod platforms {
-    use icefield_acceptance::{Machine, Network, Shell, wait_for};
+    use icefield_acceptance::{Machine, Network, Shell, faketime, wait_for};
     use icefield_lab::require;
 
     /// `web` passes its health check, but responds to every POST with 501. The job never ends.
@@ -48,9 +48,10 @@ job("report", run = exec(["sleep", "3600"]), schedule = cron("* * * * *"))
 
         let order = format!("curl --insecure --resolve shop.test:443:{gateway} --data ice https://shop.test/");
         one.run(&format!("systemd-run --unit customer sh -c 'while sleep 0.2; do {order}; done'"));
-        let faketime = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+        let ahead = faketime("+2m");
+        machines[1].copy_dynamic_program();
         two.run(&format!(
-            "systemctl set-environment LD_PRELOAD={faketime} FAKETIME=+2m DONT_FAKE_MONOTONIC=1
+            "systemctl set-environment {ahead}
             systemctl restart icefield-agent
             nft 'table inet closed {{ chain input {{ type filter hook input priority 0; tcp dport 7700-7702 drop; }}; }}'"
         ));
@@ -60,6 +61,7 @@ job("report", run = exec(["sleep", "3600"]), schedule = cron("* * * * *"))
 
         one.run("systemctl stop customer");
         set_certificate(one, 0);
+        machines[1].copy_program();
         two.run(
             "nft delete table inet closed; systemctl unset-environment LD_PRELOAD; systemctl restart icefield-agent",
         );

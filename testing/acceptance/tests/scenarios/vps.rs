@@ -95,14 +95,21 @@ fn only_the_gateway_and_public_ports_are_open_to_the_outside() {
 }
 
 mod platforms {
+    use icefield_acceptance::faketime;
+
     use super::*;
 
-    /// Returns the environment variables that shift a program's clock by `offset`.
-    fn faketime(offset: &str) -> String {
-        format!(
-            "LD_PRELOAD=/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1 FAKETIME={offset}",
-            std::env::consts::ARCH
-        )
+    /// Installs a machine while its clock is off by `offset`, and then restarts it with the correct time.
+    fn install_with_wrong_clock(offset: &str) -> Machine {
+        require::programs(&["faketime", "nft", "curl"]);
+        let vps = public_machine(&Network::new(), "vps", VPS);
+        let shell = vps.shell();
+        let wrong = faketime(offset);
+        vps.copy_dynamic_program();
+        shell.run(&format!("systemctl set-environment {wrong}; {wrong} icefield install --new-cluster --git --yes"));
+        vps.copy_program();
+        shell.run("systemctl unset-environment LD_PRELOAD; systemctl restart 'icefield-*.service'");
+        vps
     }
 
     #[test]
@@ -190,32 +197,20 @@ service("missing", run = exec(["sh", "-c", "no-such-command"]))
 
     #[test]
     fn a_machine_that_was_installed_with_its_clock_in_local_time_works_once_that_is_corrected() {
-        require::programs(&["faketime", "nft", "curl"]);
-        let vps = public_machine(&Network::new(), "vps", VPS);
-        vps.copy_program();
+        let vps = install_with_wrong_clock("+14h");
         let shell = vps.shell();
-        let ahead = faketime("+14h");
-        shell.run(&format!("systemctl set-environment {ahead}; {ahead} icefield install --new-cluster --yes"));
-        shell.run("systemctl unset-environment LD_PRELOAD; systemctl restart icefield-server icefield-agent");
         shell.run(&format!("cat > icefield.star <<'END'{FILE}END"));
         wait_for("the services", || shell.try_run("icefield apply --yes --timeout 1m"));
     }
 
     #[test]
     fn a_machine_whose_certificates_have_expired_is_repaired_by_install() {
-        require::program("faketime");
-        let vps = install_vps(&Network::new());
+        let vps = install_with_wrong_clock("-35d");
         let shell = vps.shell();
-        let later = faketime("+35d");
-        let units = "icefield-agent icefield-git icefield-server";
-        shell.run(&format!("systemctl stop {units}; systemctl set-environment {later}; systemctl start {units}"));
-        let icefield = format!("{later} icefield");
-        wait_for("the advice", || {
-            shell.try_run(&format!("{icefield} status | grep 'run `icefield install` for it again'"))
-        });
-        shell.run(&format!("{icefield} install --git --yes"));
-        wait_for("the node", || shell.try_run(&format!("{icefield} node list | grep 'vps *ready'")));
+        wait_for("the advice", || shell.try_run("icefield status | grep 'run `icefield install` for it again'"));
+        shell.run("icefield install --git --yes");
+        shell.run(&format!("cat > icefield.star <<'END'{FILE}END\nicefield apply --yes"));
         wait_for("the git endpoint", || shell.try_run(&format!("ssh-keyscan -p 7722 {VPS} | grep ssh-")));
-        shell.run(&format!("{icefield} install --git --yes | grep already"));
+        shell.run("icefield install --git --yes | grep already");
     }
 }
