@@ -244,14 +244,20 @@ fn settings_are_enforced_and_broken_containers_are_isolated() {
     node.wait_for_cleanup();
 }
 
-/// A Podman wrapper that is killed during its first `pull` and its first `run`.
+/// A Podman wrapper that is killed during its first `pull` and its first `run`. That leaves runc's temporary PID file, as a power cut can.
 const KILLED_PODMAN: &str = r#"#!/bin/sh
 PATH=${PATH#*:}
 for word in "$@"; do
   case $word in pull | run)
     if mkdir "$0.$word" 2> /dev/null; then
       podman "$@" &
-      if [ $word = run ]; then until [ -e container.pid ] || ! kill -0 $!; do sleep 0.01; done; else sleep 0.05; fi
+      if [ $word = run ]; then
+        while [ "$1" != --pidfile ]; do shift; done
+        until [ -e "$2" ] || ! kill -0 $!; do sleep 0.01; done
+        touch "${2%/*}/.${2##*/}"
+      else
+        sleep 0.05
+      fi
       kill -9 $! $$
     fi
   esac

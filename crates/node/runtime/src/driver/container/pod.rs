@@ -26,8 +26,9 @@ use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
 /// The PID files of `conmon` and of the init process of the container that was started last, in the replica's directory.
-const CONMON_PID: &str = "conmon.pid";
-const INIT_PID: &str = "container.pid";
+const PID_DIR: &str = "pids";
+const CONMON_PID: &str = "pids/conmon";
+const INIT_PID: &str = "pids/init";
 
 /// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
 #[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
@@ -95,7 +96,9 @@ impl<'a> Pod<'a> {
     }
 
     async fn run_podman(&mut self, container: &ContainerRun) -> io::Result<()> {
-        [CONMON_PID, INIT_PID].iter().try_for_each(|file| delete(file.as_ref()))?;
+        // A kill or a power cut can leave runc's temporary PID file, with which it refuses to start.
+        delete(PID_DIR.as_ref())?;
+        fs::create_dir(PID_DIR).context("create the directory for PID files")?;
         let oom_kills_before = count_oom_kills(self.spec);
         let command = self.command(container)?;
         let mut streams = ContainerStreams::default();
