@@ -85,7 +85,7 @@ impl Operator {
         };
         let (number, group) = self.ask(new, admit).await?;
         world.set_member(new, true);
-        world.start(new, world.disk(), 0, Start::Join { number, group }, named).await;
+        world.start(new, world.disk(), 0, Start::Join { number, group, urls: named.clone() }, named).await;
         if let Some(replaced) = replaces {
             world.set_member(replaced, false);
         }

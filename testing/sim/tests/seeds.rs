@@ -123,6 +123,11 @@ mod platforms {
     }
 
     #[test]
+    fn a_server_that_restarts_while_it_joins_finds_the_successors_of_the_founders() {
+        assert_invariants_hold(8_995_292_091_826..8_995_292_091_827);
+    }
+
+    #[test]
     fn a_blue_green_rollout_drops_the_unplaced_stand_in_of_a_restart() {
         assert_invariants_hold(8_993_859_971_064..8_993_859_971_065);
     }

@@ -32,6 +32,9 @@ pub(super) struct DirectoryMetadata {
     /// The initial members of the group; empty if this server joined later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     founders: Vec<String>,
+    /// The URLs of the servers that this one has asked to join; empty if it is an initial member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) join_urls: Vec<String>,
 }
 
 /// Checks, without writing anything, that this binary can use the server directory `data`. A directory that is missing, or
@@ -82,19 +85,28 @@ impl DirectoryMetadata {
             let reason = reason.to_owned();
             return Err(DirectoryError::Damaged { path: disk.path(METADATA_FILE), reason });
         }
-        let (number, group, founders) = match start {
-            Start::Form(founders) => (founders.number(server).unwrap_or_default(), founders.group(), founders.names()),
-            Start::Join { number, group } => (*number, group.clone(), Vec::new()),
+        let (number, group, founders, join_urls) = match start {
+            Start::Form(founders) => {
+                (founders.number(server).unwrap_or_default(), founders.group(), founders.names(), Vec::new())
+            }
+            Start::Join { number, group, urls } => (*number, group.clone(), Vec::new(), urls.clone()),
             Start::Resume => return Err(DirectoryError::Empty { path: disk.path("") }),
         };
-        let label = Self { format_version: FORMAT_VERSION, server: server.into(), number, group, founders };
+        let label = Self { format_version: FORMAT_VERSION, server: server.into(), number, group, founders, join_urls };
         label.write(disk).map_err(io)?;
         Ok(label)
     }
 
     /// Creates the metadata for a single-server group.
     pub(super) fn single_server(server: &str, group: String) -> Self {
-        Self { format_version: FORMAT_VERSION, server: server.into(), number: 1, group, founders: vec![server.into()] }
+        Self {
+            format_version: FORMAT_VERSION,
+            server: server.into(),
+            number: 1,
+            group,
+            founders: vec![server.into()],
+            join_urls: Vec::new(),
+        }
     }
 
     /// Reads the metadata of an initialized directory.
@@ -119,7 +131,7 @@ impl DirectoryMetadata {
                 let now = founders.names();
                 Err(DirectoryError::OtherGroup { path: disk.path(""), before, now })
             }
-            Start::Join { number, group } if (*number, group) != (label.number, &label.group) => {
+            Start::Join { number, group, .. } if (*number, group) != (label.number, &label.group) => {
                 Err(DirectoryError::NotEmpty { path: disk.path("") })
             }
             _ => Ok(label),
@@ -175,7 +187,7 @@ mod tests {
         assert_eq!(DirectoryMetadata::open(&disk, "a", &Start::Resume).unwrap(), label);
         assert!(matches!(DirectoryMetadata::open(&disk, "b", &group), Err(DirectoryError::Foreign { .. })));
         assert!(matches!(DirectoryMetadata::open(&disk, "a", &form(&["a"])), Err(DirectoryError::OtherGroup { .. })));
-        let join = Start::Join { number: 9, group: "g".into() };
+        let join = Start::Join { number: 9, group: "g".into(), urls: Vec::new() };
         assert!(matches!(DirectoryMetadata::open(&disk, "a", &join), Err(DirectoryError::NotEmpty { .. })));
     }
 

@@ -194,6 +194,11 @@ impl Group {
         })
     }
 
+    /// Returns the URLs of the servers that this one has asked to join, also after a restart. Empty if it is an initial member.
+    pub fn join_urls(&self) -> &[String] {
+        &self.label.join_urls
+    }
+
     /// Returns this server's name.
     pub fn name(&self) -> &str {
         &self.name

@@ -284,7 +284,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let config = GroupConfig {
             name: "a".into(),
-            start: Start::Join { number: 4, group: "g".into() },
+            start: Start::Join { number: 4, group: "g".into(), urls: Vec::new() },
             disk: Arc::new(DirectoryDisk::open(home.path().join("a")).unwrap()),
             transport: Arc::new(DisconnectedTransport),
             timings: Timings::default(),

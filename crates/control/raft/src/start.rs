@@ -14,6 +14,8 @@ pub enum Start {
         number: u64,
         /// The group's name.
         group: String,
+        /// The URLs of the servers that it has asked to join.
+        urls: Vec<String>,
     },
     /// The server continues in its group. It must already be in one.
     Resume,

@@ -400,8 +400,8 @@ async fn start(
         StartMode::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
         StartMode::Join { servers, replaces } => {
             let request = JoinRequest { name: name.to_owned(), api: api.to_owned(), replaces };
-            let JoinResponse { number, group, .. } = join(http, servers, &request).await?;
-            Ok(Start::Join { number, group })
+            let JoinResponse { number, group, .. } = join(http, servers.clone(), &request).await?;
+            Ok(Start::Join { number, group, urls: servers })
         }
     }
 }

@@ -98,8 +98,10 @@ impl<A: ServerDiscovery> Search<A> {
     /// Asks the servers that the user has named. A server that joins reads the log from its beginning, so those that it
     /// knows may be long gone, and their addresses may belong to servers that know as little as it does.
     async fn query_configured(&self) {
+        // An installed server is given `--join` only at its first start, and may restart before it has caught up.
+        let urls = if self.named.is_empty() { self.group.join_urls() } else { &self.named };
         let own_change = *self.group.members().borrow();
-        if let Ok(DiscoveryResult { servers, as_of, .. }) = DiscoveryResult::of(self, &self.named, &[]).await
+        if let Ok(DiscoveryResult { servers, as_of, .. }) = DiscoveryResult::of(self, urls, &[]).await
             && as_of > own_change.max(self.peer_reports.as_of())
         {
             self.peer_reports.record(as_of, servers);
