@@ -35,6 +35,8 @@ pub(super) struct LogLines {
     partial_line: Option<PartialLine>,
     /// The time at which the reader last reached EOF.
     caught_up: Option<Timestamp>,
+    /// True if each log is read only as far as it was written when the reader got to it.
+    stops_at_current_end: bool,
 }
 
 /// A batch of matching lines.
@@ -156,7 +158,23 @@ impl LogLines {
 
     fn begin(reader: LogReader, remaining_logs: VecDeque<PathBuf>, filter: LineFilter) -> Self {
         let times = TimestampReader::default();
-        Self { reader, remaining_logs, filter, times, inode: 0, end: 0, partial_line: None, caught_up: None }
+        Self {
+            reader,
+            remaining_logs,
+            filter,
+            times,
+            inode: 0,
+            end: 0,
+            partial_line: None,
+            caught_up: None,
+            stops_at_current_end: false,
+        }
+    }
+
+    /// Skips output that is written from now on; see [`LogReader::stop_at_current_end`].
+    pub(super) fn stop_at_current_end(&mut self) -> io::Result<()> {
+        self.stops_at_current_end = true;
+        self.reader.stop_at_current_end()
     }
 
     /// Returns the next lines, prefixed with timestamps if `timed` is true.
@@ -199,6 +217,9 @@ impl LogLines {
             };
             self.end_line(found);
             self.reader = LogReader::open(next, None)?;
+            if self.stops_at_current_end {
+                self.reader.stop_at_current_end()?;
+            }
             return Ok(true);
         }
         self.find_times(&chunk);

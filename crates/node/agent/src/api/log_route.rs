@@ -92,7 +92,13 @@ pub(super) async fn logs(
         return ([(header::CONTENT_TYPE, kind)], Body::from_stream(lines.read(paths, filter, query.tail)))
             .into_response();
     }
-    match LogReader::open(replica.log(), query.tail) {
+    let opened = LogReader::open(replica.log(), query.tail).and_then(|mut reader| {
+        if !query.follow {
+            reader.stop_at_current_end()?;
+        }
+        Ok(reader)
+    });
+    match opened {
         Ok(reader) => {
             let body = Body::from_stream(stream(reader, follow));
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
@@ -135,9 +141,16 @@ impl LineStream {
         filter: LineFilter,
         tail: Option<u64>,
     ) -> impl Stream<Item = Result<Bytes, io::Error>> {
-        let open = move || match tail {
-            Some(tail) => LogLines::open_tail(paths, filter, tail),
-            None => LogLines::open(paths, filter),
+        let follows = self.follow.is_some();
+        let open = move || {
+            let mut lines = match tail {
+                Some(tail) => LogLines::open_tail(paths, filter, tail)?,
+                None => LogLines::open(paths, filter)?,
+            };
+            if !follows {
+                lines.stop_at_current_end()?;
+            }
+            Ok(lines)
         };
         let opened = async move { Ok::<_, io::Error>((search(open).await?, self)) };
         let lines = futures_util::stream::once(opened).map_ok(|(lines, stream)| {

@@ -26,6 +26,8 @@ pub(super) struct Chunk {
 pub(super) struct LogReader {
     path: PathBuf,
     file: Option<File>,
+    /// The number of bytes that may still be read; `None` to follow the log.
+    bytes_left: Option<u64>,
 }
 
 const CHUNK_SIZE: usize = 64 << 10;
@@ -33,7 +35,7 @@ const CHUNK_SIZE: usize = 64 << 10;
 impl LogReader {
     /// Opens the log at the oldest retained output, or at the last `tail` lines.
     pub(super) fn open(path: PathBuf, tail: Option<u64>) -> io::Result<Self> {
-        let mut reader = Self { path, file: None };
+        let mut reader = Self { path, file: None, bytes_left: None };
         if let Some(lines) = tail {
             reader.file = reader.find_tail(lines)?;
         }
@@ -42,7 +44,7 @@ impl LogReader {
 
     /// Opens the log at an inode and offset, falling back to the oldest output if that file was deleted.
     pub(super) fn open_at(path: PathBuf, inode: u64, start: u64) -> io::Result<Self> {
-        let mut reader = Self { path, file: None };
+        let mut reader = Self { path, file: None, bytes_left: None };
         let mut files = reader.files()?;
         if let Some(position) = position(&files, inode)? {
             let mut file = files.swap_remove(position);
@@ -57,8 +59,35 @@ impl LogReader {
         &self.path
     }
 
+    /// Limits the reader to the amount of output that is unread now.
+    ///
+    /// Without a limit, it never reaches the end if the replica writes faster than the client reads.
+    pub(super) fn stop_at_current_end(&mut self) -> io::Result<()> {
+        let mut newer = self.files()?;
+        let mut unread = 0;
+        if let Some(file) = &mut self.file {
+            let metadata = file.metadata()?;
+            unread = metadata.len().saturating_sub(file.stream_position()?);
+            newer.truncate(position(&newer, metadata.ino())?.unwrap_or(usize::MAX));
+        }
+        for file in newer {
+            unread += file.metadata()?.len();
+        }
+        self.bytes_left = Some(unread);
+        Ok(())
+    }
+
     /// Returns the next chunk of output; empty if there is none yet.
     pub(super) fn next(&mut self) -> io::Result<Chunk> {
+        let mut chunk = self.next_unlimited()?;
+        if let Some(left) = &mut self.bytes_left {
+            chunk.bytes.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+            *left -= chunk.bytes.len() as u64;
+        }
+        Ok(chunk)
+    }
+
+    fn next_unlimited(&mut self) -> io::Result<Chunk> {
         loop {
             let Some(file) = &mut self.file else {
                 self.file = self.files()?.pop();
@@ -259,6 +288,19 @@ mod tests {
             written.add(text);
         }
         assert_eq!(rest(&mut reader), "7\n8\n9\n", "what was rotated away is lost, and the rest still comes");
+    }
+
+    #[test]
+    fn a_stopped_reader_skips_new_output_across_rotations() {
+        for (tail, expected) in [(None, "1\n2\n3\n"), (Some(2), "2\n3\n"), (Some(1), "3\n"), (Some(0), "")] {
+            let written = Written::new(&["3\n", "1\n2\n"]);
+            let mut reader = LogReader::open(written.path(), tail).unwrap();
+            reader.stop_at_current_end().unwrap();
+            written.add("4\n");
+            written.rotate();
+            written.add("5\n");
+            assert_eq!(rest(&mut reader), expected, "{tail:?}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ tests![
     much_output_is_bounded_and_the_newest_kept,
     bytes_come_out_as_they_went_in,
     logs_are_read_and_followed,
+    without_follow_a_log_ends_where_it_ended_at_the_request,
     invalid_requests_get_error_responses,
 ];
 
@@ -74,6 +75,35 @@ async fn logs_are_read_and_followed() {
     // The stream ends once the replica is removed.
     let ended = tokio::time::timeout(Duration::from_secs(10), follow.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok());
+}
+
+async fn without_follow_a_log_ends_where_it_ended_at_the_request() {
+    let mut fixture = Fixture::new().await;
+    fixture.log = LogLimits { file_bytes: 16 << 20, files: 4 };
+    fixture.start().await;
+    let go = fixture.path("go");
+    // 30 MB are more than the sockets buffer, so the agent has to wait for its clients.
+    let script = format!(
+        "seq -f '%0999.0f' 1 30000; echo before; while [ ! -e {} ]; do sleep 0.02; done; echo after; sleep 1000",
+        go.display()
+    );
+    fixture.want(1, &[("web/0", &sh(&script))]);
+    let log = fixture.replica_path("web/0", "log");
+    let ends_with = |line: &[u8]| std::fs::read(&log).is_ok_and(|log| log.ends_with(line));
+    until("the first part is written", || ends_with(b"before\n")).await;
+    let mut responses = Vec::new();
+    for query in ["", "tail=29000", "times=true", "tail=29000&grep=."] {
+        let mut response = send_request(fixture.api(), &format!("/v1/replicas/web/0/logs?{query}")).await;
+        response.read_exact(&mut [0; 4096]).await.unwrap();
+        responses.push((query, response));
+    }
+    std::fs::write(&go, "").unwrap();
+    until("the second part is written", || ends_with(b"after\n")).await;
+    for (query, mut response) in responses {
+        let mut rest = String::new();
+        response.read_to_string(&mut rest).await.unwrap();
+        assert_eq!((rest.contains("before\n"), rest.contains("after")), (true, false), "{query}");
+    }
 }
 
 async fn invalid_requests_get_error_responses() {
