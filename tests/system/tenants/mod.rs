@@ -21,7 +21,7 @@ use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{Outcome, assert_has, volume_data};
 
 /// A string that only `bank` and the operators may see.
-const CANARY: &str = "classified";
+const CANARY: &str = "canary-7f3a9c1e";
 
 /// The functions that the teams' files use.
 const PRELUDE: &str = r#"
