@@ -26,8 +26,8 @@ pub(super) struct Chunk {
 pub(super) struct LogReader {
     path: PathBuf,
     file: Option<File>,
-    /// The number of bytes that may still be read; `None` to follow the log.
-    bytes_left: Option<u64>,
+    /// The files that remain to be read, newest first, each with its end offset; `None` to follow the log.
+    snapshot: Option<Vec<(File, u64)>>,
 }
 
 const CHUNK_SIZE: usize = 64 << 10;
@@ -35,7 +35,7 @@ const CHUNK_SIZE: usize = 64 << 10;
 impl LogReader {
     /// Opens the log at the oldest retained output, or at the last `tail` lines.
     pub(super) fn open(path: PathBuf, tail: Option<u64>) -> io::Result<Self> {
-        let mut reader = Self { path, file: None, bytes_left: None };
+        let mut reader = Self { path, file: None, snapshot: None };
         if let Some(lines) = tail {
             reader.file = reader.find_tail(lines)?;
         }
@@ -44,7 +44,7 @@ impl LogReader {
 
     /// Opens the log at an inode and offset, falling back to the oldest output if that file was deleted.
     pub(super) fn open_at(path: PathBuf, inode: u64, start: u64) -> io::Result<Self> {
-        let mut reader = Self { path, file: None, bytes_left: None };
+        let mut reader = Self { path, file: None, snapshot: None };
         let mut files = reader.files()?;
         if let Some(position) = position(&files, inode)? {
             let mut file = files.swap_remove(position);
@@ -59,35 +59,35 @@ impl LogReader {
         &self.path
     }
 
-    /// Limits the reader to the amount of output that is unread now.
+    /// Limits the reader to the output that exists now. Its files stay open, so that a rotation deletes nothing of it.
     ///
     /// Without a limit, it never reaches the end if the replica writes faster than the client reads.
     pub(super) fn stop_at_current_end(&mut self) -> io::Result<()> {
-        let mut newer = self.files()?;
-        let mut unread = 0;
-        if let Some(file) = &mut self.file {
-            let metadata = file.metadata()?;
-            unread = metadata.len().saturating_sub(file.stream_position()?);
-            newer.truncate(position(&newer, metadata.ino())?.unwrap_or(usize::MAX));
+        let mut files = self.files()?;
+        if let Some(current) = self.file.take() {
+            files.truncate(position(&files, current.metadata()?.ino())?.unwrap_or(usize::MAX));
+            files.push(current);
         }
-        for file in newer {
-            unread += file.metadata()?.len();
-        }
-        self.bytes_left = Some(unread);
+        let with_end = |file: File| file.metadata().map(|metadata| (file, metadata.len()));
+        self.snapshot = Some(files.into_iter().map(with_end).collect::<io::Result<_>>()?);
         Ok(())
     }
 
     /// Returns the next chunk of output; empty if there is none yet.
     pub(super) fn next(&mut self) -> io::Result<Chunk> {
-        let mut chunk = self.next_unlimited()?;
-        if let Some(left) = &mut self.bytes_left {
-            chunk.bytes.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-            *left -= chunk.bytes.len() as u64;
+        let Some(files) = &mut self.snapshot else { return self.follow() };
+        while let Some((file, end)) = files.last_mut() {
+            let mut chunk = read(file)?;
+            chunk.bytes.truncate(usize::try_from(end.saturating_sub(chunk.start)).unwrap_or(usize::MAX));
+            if !chunk.bytes.is_empty() {
+                return Ok(chunk);
+            }
+            files.pop();
         }
-        Ok(chunk)
+        Ok(Chunk::default())
     }
 
-    fn next_unlimited(&mut self) -> io::Result<Chunk> {
+    fn follow(&mut self) -> io::Result<Chunk> {
         loop {
             let Some(file) = &mut self.file else {
                 self.file = self.files()?.pop();
@@ -291,14 +291,15 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_reader_skips_new_output_across_rotations() {
+    fn a_stopped_reader_keeps_deleted_output_and_skips_new_output() {
         for (tail, expected) in [(None, "1\n2\n3\n"), (Some(2), "2\n3\n"), (Some(1), "3\n"), (Some(0), "")] {
             let written = Written::new(&["3\n", "1\n2\n"]);
             let mut reader = LogReader::open(written.path(), tail).unwrap();
             reader.stop_at_current_end().unwrap();
-            written.add("4\n");
-            written.rotate();
-            written.add("5\n");
+            for text in ["4\n", "5\n", "6\n", "7\n"] {
+                written.add(text);
+                written.rotate();
+            }
             assert_eq!(rest(&mut reader), expected, "{tail:?}");
         }
     }
