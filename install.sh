@@ -52,7 +52,7 @@ main() {
   mkdir -p "$directory"
   work=$(mktemp -d "$directory/.icefield.XXXXXX") || fail "cannot write to $directory; set ICEFIELD_INSTALL_DIR"
   trap 'rm -rf "$work"' EXIT
-  trap 'exit 1' INT TERM
+  trap 'exit 1' HUP INT TERM
   download SHA256SUMS
   for program in $programs; do
     [ ! -d "$directory/$program" ] || fail "$directory/$program is a directory; nothing was installed"
@@ -71,4 +71,4 @@ main() {
   esac
 }
 
-main "$@"
+{ main "$@"; }
