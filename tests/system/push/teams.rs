@@ -77,6 +77,20 @@ fn a_plain_compose_project_is_admitted_under_a_memory_quota() {
 }
 
 #[test]
+fn keys_are_accepted_immediately_after_a_ca_rotation() {
+    let mut cluster = cluster("");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (anna, _) = user(&cluster, "anna", &["--role", "viewer"], port);
+    // Once is not enough: the endpoint's periodic reload may happen to come in time.
+    for _ in 0..3 {
+        cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+        wait_for("the rotation", || cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null());
+        let outcome = anna.ssh(&[], "status");
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    }
+}
+
+#[test]
 fn teams_are_isolated_from_each_other() {
     let mut cluster = cluster("namespace(\"shop\", replicas = 2)\npush(repositories = 1, storage = \"100KiB\")\n");
     let [port, _] = endpoint(&mut cluster, "s1");

@@ -73,7 +73,7 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
         // Discard the webhook payload: the next fetch finds the changes anyway.
         forward_body(body, None, 32 << 20).await;
-        return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
+        return match endpoint.client().call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
             Err(ClientError::Rejected(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
             Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),

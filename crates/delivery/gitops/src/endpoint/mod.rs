@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use icefield_api::operations::IdentifyGitUser;
 use icefield_api::{ErrorCode, GitCredential, GitUser, SshKey};
-use icefield_client::{Client, ClientError};
+use icefield_client::{Client, ClientError, IdentityDirectory, Keyring};
 use icefield_pki::LocalToken;
 use icefield_spec::Name;
 use parking_lot::Mutex;
@@ -51,11 +51,31 @@ impl Principal {
     }
 }
 
+/// The identity that an endpoint shares with its server, which renews it.
+#[derive(Debug, Clone)]
+pub struct ServerIdentity {
+    /// The server's data directory.
+    pub directory: IdentityDirectory,
+    /// The keyring of the endpoint's connections.
+    pub keyring: Keyring,
+}
+
+impl ServerIdentity {
+    /// Reads the identity again. If that fails, the previous one stays in use.
+    pub fn reload(&self) {
+        if let Ok(Some(identity)) = self.directory.load() {
+            self.keyring.update(|content| *content = identity);
+        }
+    }
+}
+
 /// The git endpoint of a server.
 #[derive(Debug)]
 pub struct Endpoint {
     /// A client with the server's identity.
     client: Client,
+    /// The identity that `client` uses; `None` without TLS.
+    identity: Option<ServerIdentity>,
     developer: Option<Developer>,
     /// The command that runs a session, without its last argument: the session's directory.
     command: Vec<OsString>,
@@ -73,6 +93,7 @@ impl Endpoint {
     /// Another endpoint uses the directories.
     pub fn new(
         client: Client,
+        identity: Option<ServerIdentity>,
         developer: Option<Developer>,
         command: Vec<OsString>,
         directories: Directories,
@@ -83,6 +104,7 @@ impl Endpoint {
         let of_user = if developer.is_some() { MAX_SESSIONS } else { MAX_SESSIONS_PER_USER };
         Ok(Arc::new(Self {
             client,
+            identity,
             developer,
             command,
             directories,
@@ -94,6 +116,14 @@ impl Endpoint {
     /// Returns true if no session is running.
     pub fn is_idle(&self) -> bool {
         self.sessions.taken().is_empty()
+    }
+
+    /// Returns the client, with the current certificate: a CA rotation may invalidate the previous one right after its renewal.
+    fn client(&self) -> &Client {
+        if let Some(identity) = &self.identity {
+            identity.reload();
+        }
+        &self.client
     }
 
     /// Returns the owner of a key or a token; `None` if the cluster does not know it.
@@ -108,7 +138,7 @@ impl Endpoint {
             };
             return Ok(is_own.then_some(Principal(None)));
         }
-        match self.client.call(IdentifyGitUser, [], &credential).await {
+        match self.client().call(IdentifyGitUser, [], &credential).await {
             Ok(user) => Ok(Some(Principal(Some(user)))),
             Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -21,7 +21,7 @@ pub async fn run_sync_loop(endpoint: Arc<Endpoint>) {
     let rounds: ConcurrencyLimit<Option<Name>> = ConcurrencyLimit::new(MAX_CONCURRENT_SYNCS.0, MAX_CONCURRENT_SYNCS.1);
     let mut cleaned: Option<Instant> = None;
     loop {
-        match endpoint.client.call(ListGitopsSources, [], &()).await {
+        match endpoint.client().call(ListGitopsSources, [], &()).await {
             Ok(sources) => start_due(&endpoint, &rounds, sources).await,
             Err(error) => tracing::debug!(%error, "cannot list GitOps sources"),
         }
@@ -45,7 +45,7 @@ async fn start_due(
         let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(ticket) = icefield_pki::random_bytes().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have claimed it first.
-        if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), ticket }).await.is_err() {
+        if endpoint.client().call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), ticket }).await.is_err() {
             continue;
         }
         match endpoint.start(

@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_command::CommandError;
 use icefield_command::environment::variable;
-use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
+use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, ServerIdentity, Session};
 use icefield_pki::ExpectedPeer;
 
 use crate::args::ClusterArgs;
@@ -54,7 +54,7 @@ impl EndpointArgs {
     }
 
     /// Reads the server's identity, which the server renews.
-    pub(super) fn identity(&self) -> Result<KeyringContent, CommandError> {
+    fn identity(&self) -> Result<KeyringContent, CommandError> {
         let failed = || format!("no server identity found in {}", self.data.display());
         let found =
             IdentityDirectory::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
@@ -64,8 +64,11 @@ impl EndpointArgs {
         })
     }
 
-    /// Returns the connections to the cluster, and the keyring that they use if they have TLS.
-    pub(super) fn connections(&self, cluster: &ClusterArgs) -> Result<(Connections, Option<Keyring>), CommandError> {
+    /// Returns the connections to the cluster, and the identity that they use if they have TLS.
+    pub(super) fn connections(
+        &self,
+        cluster: &ClusterArgs,
+    ) -> Result<(Connections, Option<ServerIdentity>), CommandError> {
         let named = connect::server_urls(&cluster.server)?;
         if named.is_empty() {
             return Err(CommandError::new("no server specified")
@@ -79,7 +82,9 @@ impl EndpointArgs {
         let others = identity.urls(&[]).into_iter().filter(|url| !named.contains(url));
         let servers = named.iter().cloned().chain(others).collect();
         let keyring = Keyring::new(identity);
-        Ok((Connections { http: keyring.http(HttpOptions::default(), ExpectedPeer::Server), servers }, Some(keyring)))
+        let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
+        let directory = IdentityDirectory::new(&self.data);
+        Ok((Connections { http, servers }, Some(ServerIdentity { directory, keyring })))
     }
 
     /// Returns the command that runs a session of this process, without the session's directory.

@@ -65,7 +65,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     log_to_stderr();
     raise_file_limit();
     check_tools()?;
-    let (connections, keyring) = options.connections(cluster)?;
+    let (connections, identity) = options.connections(cluster)?;
     let developer = match &options.plain {
         Some(file) => {
             Some(Developer { keys: read_ssh_keys(&arguments.developer_key)?, token: connect::read_local_token(file)? })
@@ -73,10 +73,12 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         None => None,
     };
     let client = connections.client(None);
-    let endpoint = Endpoint::new(client.clone(), developer, options.session_command(cluster), options.directories()?)?;
+    let command = options.session_command(cluster);
+    let endpoint = Endpoint::new(client.clone(), identity.clone(), developer, command, options.directories()?)?;
     connect::runtime()?.block_on(async {
         let serving = async {
-            let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;
+            let keyring = identity.as_ref().map(|identity| &identity.keyring);
+            let _tasks = start(arguments, &endpoint, &client, keyring).await?;
             // After an upgrade, systemd starts the new binary.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
                 tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
@@ -88,8 +90,8 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         let reloading = async {
             loop {
                 tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
-                if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
-                    keyring.update(|content| *content = identity);
+                if let Some(identity) = &identity {
+                    identity.reload();
                 }
             }
         };
