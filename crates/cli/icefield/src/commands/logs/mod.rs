@@ -81,8 +81,9 @@ pub(crate) fn read(
 ) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
     if arguments.since.zip(arguments.until).is_some_and(|(since, until)| since.0 > until.0) {
-        return Err(CommandError::new("--since is later than --until")
-            .hint("durations count back from now: --since 5m --until 1m"));
+        return Err(CommandError::new("--since is later than --until").hint(
+            "durations count back from now, as in --since 5m --until 1m; a time later than now means yesterday",
+        ));
     }
     let client = client()?;
     connect::runtime()?.block_on(async {
