@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use icefield_lab::require;
 
 use crate::common::TestEnvironment;
-use crate::common::secure::wait_for;
+use crate::common::secure::{SecureCluster, wait_for};
 
 /// A cache server in a process of its own.
 struct CacheServer {
@@ -265,4 +265,33 @@ fn a_crash_during_an_upload_exposes_no_partial_data() {
         "{}",
         second.stderr
     );
+}
+
+#[test]
+fn a_cache_with_the_identity_of_a_node_survives_a_ca_rotation() {
+    require::program("curl");
+    let mut cluster = SecureCluster::start();
+    cluster.join(&["n1"]);
+    let (address, data) = (cluster.address("cache"), cluster.data("n1"));
+    let directory = cluster.environment.path("cache");
+    let arguments = [
+        "cache",
+        "serve",
+        "--listen",
+        &address,
+        "--dir",
+        directory.to_str().unwrap(),
+        "--identity",
+        data.to_str().unwrap(),
+    ];
+    cluster.spawn("cache", arguments.map(Into::into).into());
+    let accepts_the_node = || {
+        let mut curl = Command::new("curl");
+        curl.args(["--fail", "--insecure", "--cert"]).arg(data.join("identity.pem"));
+        curl.arg(format!("https://{address}/nix-cache-info")).output().unwrap().status.success()
+    };
+    wait_for("the cache", accepts_the_node);
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+    wait_for("the rotation", || cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null());
+    wait_for("the cache to trust the new CA", accepts_the_node);
 }

@@ -25,7 +25,7 @@ pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
     CertRenewer, DiscoveryResult, IdentityDirectory, IdentityError, JoinError, JoiningMachine, Keyring, KeyringContent,
-    ServerDiscovery, ServerList, join,
+    ServerDiscovery, ServerList, SharedIdentity, join,
 };
 pub use reach::reach;
 pub use untrusted::send_untrusted;

@@ -54,9 +54,7 @@ mod wire;
 
 pub use checkout::lfs::NO_LFS_SERVER;
 pub use directories::{Directories, remove_tree};
-pub use endpoint::{
-    Developer, Endpoint, HostKey, ServerIdentity, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh,
-};
+pub use endpoint::{Developer, Endpoint, HostKey, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{

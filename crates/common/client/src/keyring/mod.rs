@@ -6,6 +6,7 @@ mod discovery_result;
 mod due;
 mod join;
 mod renewer;
+mod shared;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub(crate) use self::discovery::without_removed;
 pub use self::discovery_result::{DiscoveryResult, ServerDiscovery, ServerList};
 pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
+pub use self::shared::SharedIdentity;
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.

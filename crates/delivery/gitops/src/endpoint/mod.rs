@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use icefield_api::operations::IdentifyGitUser;
 use icefield_api::{ErrorCode, GitCredential, GitUser, SshKey};
-use icefield_client::{Client, ClientError, IdentityDirectory, Keyring};
+use icefield_client::{Client, ClientError, SharedIdentity};
 use icefield_pki::LocalToken;
 use icefield_spec::Name;
 use parking_lot::Mutex;
@@ -51,31 +51,13 @@ impl Principal {
     }
 }
 
-/// The identity that an endpoint shares with its server, which renews it.
-#[derive(Debug, Clone)]
-pub struct ServerIdentity {
-    /// The server's data directory.
-    pub directory: IdentityDirectory,
-    /// The keyring of the endpoint's connections.
-    pub keyring: Keyring,
-}
-
-impl ServerIdentity {
-    /// Reads the identity again. If that fails, the previous one stays in use.
-    pub fn reload(&self) {
-        if let Ok(Some(identity)) = self.directory.load() {
-            self.keyring.update(|content| *content = identity);
-        }
-    }
-}
-
 /// The git endpoint of a server.
 #[derive(Debug)]
 pub struct Endpoint {
     /// A client with the server's identity.
     client: Client,
     /// The identity that `client` uses; `None` without TLS.
-    identity: Option<ServerIdentity>,
+    identity: Option<SharedIdentity>,
     developer: Option<Developer>,
     /// The command that runs a session, without its last argument: the session's directory.
     command: Vec<OsString>,
@@ -93,7 +75,7 @@ impl Endpoint {
     /// Another endpoint uses the directories.
     pub fn new(
         client: Client,
-        identity: Option<ServerIdentity>,
+        identity: Option<SharedIdentity>,
         developer: Option<Developer>,
         command: Vec<OsString>,
         directories: Directories,

@@ -7,7 +7,7 @@ use icefield_build::cache::{http, open, read, secret_key};
 use icefield_cache::{
     Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config,
 };
-use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring, SharedIdentity};
 use icefield_command::CommandError;
 use icefield_pki::ExpectedPeer;
 use icefield_spec::{Bytes, Name};
@@ -81,11 +81,15 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
     }
     log_to_stderr();
     raise_file_limit();
-    let keyring = arguments.identity.as_ref().map(keyring).transpose()?;
+    let identity = arguments.identity.as_ref().map(identity).transpose()?;
+    let keyring = identity.as_ref().map(|identity| identity.keyring.clone());
     let security = security(&arguments, keyring.clone())?;
     let address = arguments.listen;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
+        if let Some(identity) = identity {
+            tokio::spawn(identity.reload_periodically());
+        }
         let scheme = if matches!(security, Security::Plain) { "http" } else { "https" };
         let (cache, _alone) = cache(arguments, keyring.as_ref())?;
         let server = Server::bind(address, cache).await.map_err(|error| {
@@ -168,11 +172,11 @@ fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peer
     Ok(Some(Peers::new(own.as_str(), &arguments.zone, peers, reach)))
 }
 
-fn keyring(directory: &PathBuf) -> Result<Keyring, CommandError> {
-    let held = IdentityDirectory::new(directory).load();
-    let held = held.map_err(|error| CommandError::caused_by("cannot load the identity", &error))?;
-    let held = held.ok_or_else(|| CommandError::new(format!("no identity found in {}", directory.display())))?;
-    Ok(Keyring::new(held))
+fn identity(path: &PathBuf) -> Result<SharedIdentity, CommandError> {
+    let directory = IdentityDirectory::new(path);
+    let held = directory.load().map_err(|error| CommandError::caused_by("cannot load the identity", &error))?;
+    let held = held.ok_or_else(|| CommandError::new(format!("no identity found in {}", path.display())))?;
+    Ok(SharedIdentity { directory, keyring: Keyring::new(held) })
 }
 
 fn security(arguments: &ServeArgs, keyring: Option<Keyring>) -> Result<Security, CommandError> {

@@ -2,10 +2,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, SharedIdentity};
 use icefield_command::CommandError;
 use icefield_command::environment::variable;
-use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, ServerIdentity, Session};
+use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
 use icefield_pki::ExpectedPeer;
 
 use crate::args::ClusterArgs;
@@ -68,7 +68,7 @@ impl EndpointArgs {
     pub(super) fn connections(
         &self,
         cluster: &ClusterArgs,
-    ) -> Result<(Connections, Option<ServerIdentity>), CommandError> {
+    ) -> Result<(Connections, Option<SharedIdentity>), CommandError> {
         let named = connect::server_urls(&cluster.server)?;
         if named.is_empty() {
             return Err(CommandError::new("no server specified")
@@ -84,7 +84,7 @@ impl EndpointArgs {
         let keyring = Keyring::new(identity);
         let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
         let directory = IdentityDirectory::new(&self.data);
-        Ok((Connections { http, servers }, Some(ServerIdentity { directory, keyring })))
+        Ok((Connections { http, servers }, Some(SharedIdentity { directory, keyring })))
     }
 
     /// Returns the command that runs a session of this process, without the session's directory.

@@ -55,8 +55,8 @@ pub(crate) struct GitServeArgs {
     endpoint: EndpointArgs,
 }
 
-/// The interval at which the server's certificate is read again.
-const CERT_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the endpoint checks whether its binary was replaced.
+const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8, CommandError> {
     let options = &arguments.endpoint;
@@ -76,28 +76,22 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     let command = options.session_command(cluster);
     let endpoint = Endpoint::new(client.clone(), identity.clone(), developer, command, options.directories()?)?;
     connect::runtime()?.block_on(async {
+        // Reload during startup too: it needs the cluster, and after long downtime the server must first renew its certificate.
+        if let Some(identity) = identity.clone() {
+            tokio::spawn(identity.reload_periodically());
+        }
         let serving = async {
             let keyring = identity.as_ref().map(|identity| &identity.keyring);
             let _tasks = start(arguments, &endpoint, &client, keyring).await?;
             // After an upgrade, systemd starts the new binary.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
-                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
+                tokio::time::sleep(UPGRADE_CHECK_INTERVAL).await;
             }
             tracing::info!("the binary was replaced; exiting");
             Ok(0)
         };
-        // Reload during startup too: it needs the cluster, and after long downtime the server must first renew its certificate.
-        let reloading = async {
-            loop {
-                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
-                if let Some(identity) = &identity {
-                    identity.reload();
-                }
-            }
-        };
         tokio::select! {
             ended = serving => ended,
-            never = reloading => never,
             _ = shutdown_signal() => Ok(0),
         }
     })
