@@ -272,7 +272,8 @@ fn a_cache_with_the_identity_of_a_node_survives_a_ca_rotation() {
     require::program("curl");
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
-    let (address, data) = (cluster.address("cache"), cluster.data("n1"));
+    let address = cluster.address("cache");
+    let data = cluster.data("n1");
     let directory = cluster.environment.path("cache");
     let arguments = [
         "cache",
