@@ -133,6 +133,11 @@ mod platforms {
     }
 
     #[test]
+    fn a_new_leader_replaces_the_replicas_that_the_last_one_advanced() {
+        assert_invariants_hold(8_995_409_017_027..8_995_409_017_028);
+    }
+
+    #[test]
     fn a_move_to_a_node_with_the_copy_of_a_cancelled_move_is_aborted() {
         for seed in [8_993_987_862_441, 8_993_987_864_301] {
             assert_invariants_hold(seed..seed + 1);

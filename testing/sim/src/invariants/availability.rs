@@ -3,7 +3,7 @@
 //! The leader's information is always a little old. So a remaining replica counts as serving if its process was healthy
 //! at any time within the last seconds. A replica that was taken down counts only if it had been healthy for so long
 //! that the leader must have known. A leader can leave decisions in the log that take effect under the next leader,
-//! however much later; these are not checked.
+//! however much later; these are not checked. That includes a replica that one leader advances and the next replaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) struct Availability {
     term: u64,
     /// The number of the last event before that term that names a leader.
     earlier: Option<u64>,
+    /// The replicas that an earlier leader has advanced, until they are replaced.
+    inherited: BTreeSet<ReplicaId>,
 }
 
 /// The time for which a process was healthy, in milliseconds since the start.
@@ -76,10 +78,15 @@ impl Availability {
     pub(crate) fn check(&mut self, state: &Arc<State>) -> Result<(), String> {
         let Some(before) = self.before.replace(Arc::clone(state)) else { return Ok(()) };
         let Some(spec) = &state.spec else { return Ok(()) };
-        // A new leader first adds an event that names it. Steps before that event are decisions of the last leader.
-        if state.version <= before.version || self.earlier.is_some_and(|earlier| last_leader(&before) <= earlier) {
+        if state.version <= before.version {
             return Ok(());
         }
+        // A new leader first adds an event that names it. Steps before that event are decisions of the last leader.
+        if self.earlier.is_some_and(|earlier| last_leader(&before) <= earlier) {
+            self.inherited = awaiting_replacement(state);
+            return Ok(());
+        }
+        self.inherited = &self.inherited & &awaiting_replacement(&before);
         for (name, service) in &spec.services {
             let taken = self.taken(&before, state, name);
             let moved = self.serving(&before, name).filter(|(replica, from, _)| moved(state, replica, from));
@@ -126,7 +133,7 @@ impl Availability {
         let is_there = |node: &Name| after.nodes.get(node).is_some_and(|node| !node.lost && !node.draining);
         self.serving(before, service).find_map(|(replica, assignment, well)| {
             let is_by_rollout = match after.placed.get(&replica) {
-                _ if moved(after, &replica, assignment) => false,
+                _ if moved(after, &replica, assignment) || self.inherited.contains(&replica) => false,
                 Some(now) => now.revision != assignment.revision || !is_known(after, &replica),
                 None => true,
             };
@@ -159,6 +166,20 @@ impl Availability {
 fn last_leader(state: &State) -> u64 {
     let leader = state.events.iter().rev().find(|event| event.kind() == EventKind::Leader);
     leader.map_or(0, |event| event.number)
+}
+
+/// Returns the replicas that a rollout has advanced, but that are still placed with another revision than its target.
+fn awaiting_replacement(state: &State) -> BTreeSet<ReplicaId> {
+    let mut awaiting = BTreeSet::new();
+    for (service, record) in &state.services {
+        for index in &record.rollout.advanced {
+            let replica = ReplicaId::new(service.clone(), *index);
+            if state.placed.get(&replica).is_some_and(|placed| placed.revision != record.rollout.to) {
+                awaiting.insert(replica);
+            }
+        }
+    }
+    awaiting
 }
 
 /// True if a replica is on another node now. It was moved because of its node, not by a rollout.
