@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{delete, random_hex, run_tool};
 use crate::context::Context as _;
 use crate::data::DataDir;
+use crate::data::access::open_to_services;
 use crate::data::private::{TMPFS_PATHS, is_in_memory};
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
@@ -104,13 +105,13 @@ impl Podman {
 
     fn set_up(&self) -> io::Result<()> {
         self.delete_directory()?;
+        // Podman 5 mounts a container's root file system below `TMPDIR`, in a directory that only that container's root can enter.
+        for directory in self.directory.parent().into_iter().chain([&*self.directory, &self.directory.join("tmp")]) {
+            open_to_services(directory).context(format_args!("create {}", directory.display()))?;
+        }
         let storage = self.directory.join("storage");
-        for directory in [&self.directory, &storage, &self.directory.join("tmp"), &self.directory.join("images")] {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(directory)
-                .context(format_args!("create {}", directory.display()))?;
+        for directory in [&storage, &self.directory.join("images")] {
+            DirBuilder::new().mode(0o700).create(directory).context(format_args!("create {}", directory.display()))?;
         }
         fs::create_dir(self.directory.join("empty"))?;
         for name in CONTAINER_STATE_DIRS {
