@@ -27,6 +27,16 @@ impl Endpoint {
         self.location.split_once('/').map_or(&self.location, |(authority, _)| authority)
     }
 
+    /// Returns the URL between the scheme and `/v2/`.
+    pub fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// True unless the endpoint speaks plain HTTP.
+    pub const fn has_tls(&self) -> bool {
+        self.tls
+    }
+
     /// Returns the value of `HTTPS_PROXY`, unless the endpoint has no TLS, is on a loopback address, or is in `NO_PROXY`.
     pub(crate) fn https_proxy(&self, environment: impl Fn(&str) -> Option<String>) -> Option<String> {
         if !self.tls || is_loopback(&self.location) {

@@ -3,6 +3,7 @@
 //! Each layer becomes a package, so it is sent once, whichever images have it, and nodes get it from each other. Nodes never talk to
 //! a registry, and need no login for one.
 
+mod base_images;
 mod healthcheck;
 mod layout;
 mod login;

@@ -11,9 +11,11 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use icefield_command::CommandError;
-use icefield_spec::{Dockerfile, StoredImage};
+use icefield_registry::Endpoint;
+use icefield_spec::{Dockerfile, ImageReference, StoredImage};
 
 use super::ImageSources;
+use super::base_images::rename_images;
 use super::layout::read_pushed;
 use super::manifest::architecture;
 use super::store::ImageStore;
@@ -35,16 +37,30 @@ pub(super) fn build(
     let context = within(sources.directory, &dockerfile.context)?;
     let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
     watched.extend(files_under(&context).into_iter().chain(file.clone()));
+    let mirror = sources.mirror.map(str::parse::<Endpoint>).transpose().map_err(io::Error::other)?;
     let build_for = |system: &String| {
-        let id = store.scratch()?;
-        let id = id.path().join("id");
+        let scratch = store.scratch()?;
+        let id = scratch.path().join("id");
         let mut command = Command::new("podman");
         // The OCI format has neither HEALTHCHECK nor SHELL.
         command.args(["--log-level=error", "build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
         if architecture(system) != architecture(std::env::consts::ARCH) {
             command.arg(format!("--platform=linux/{}", architecture(system)));
         }
-        command.args(file.iter().flat_map(|file| [Path::new("--file"), file]));
+        let original = match &file {
+            Some(file) => file.clone(),
+            None => default_file(&context)?,
+        };
+        let text = String::from_utf8_lossy(&fs::read(&original)?).into_owned();
+        let copy = scratch.path().join("Dockerfile");
+        let qualified = |name: &str| qualify(name, mirror.as_ref(), sources);
+        fs::write(&copy, rename_images(&text, &build_arguments(dockerfile, system), qualified))?;
+        command.arg("--file").arg(copy);
+        let ignore_file = original.with_added_extension("dockerignore");
+        if ignore_file.is_file() {
+            command.arg("--ignorefile").arg(ignore_file);
+        }
+        command.args(mirror.as_ref().filter(|mirror| !mirror.has_tls()).map(|_| "--tls-verify=false"));
         command.args(dockerfile.target.iter().map(|target| format!("--target={target}")));
         command.args(dockerfile.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
         run(command.arg(&context), sources)?;
@@ -57,6 +73,38 @@ pub(super) fn build(
         store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>(), health)
     });
     built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
+}
+
+fn default_file(context: &Path) -> io::Result<PathBuf> {
+    let file = ["Containerfile", "Dockerfile"].map(|name| context.join(name)).into_iter().find(|file| file.is_file());
+    file.ok_or_else(|| io::Error::other("the directory has no Dockerfile"))
+}
+
+/// Returns the given `ARG`s, and those that every build has.
+fn build_arguments(dockerfile: &Dockerfile, system: &str) -> BTreeMap<String, String> {
+    let mut arguments = BTreeMap::new();
+    for (prefix, system) in [("BUILD", std::env::consts::ARCH), ("TARGET", system)] {
+        arguments.insert(format!("{prefix}OS"), "linux".into());
+        arguments.insert(format!("{prefix}ARCH"), architecture(system).into());
+        arguments.insert(format!("{prefix}PLATFORM"), format!("linux/{}", architecture(system)));
+    }
+    arguments.extend(dockerfile.args.clone());
+    arguments
+}
+
+/// Returns the name under which Podman finds the image that Docker means by `name`; `None` if `name` itself will do.
+fn qualify(name: &str, mirror: Option<&Endpoint>, sources: &ImageSources<'_>) -> Option<String> {
+    let mut reference = name.parse::<ImageReference>().ok().filter(|reference| reference.registry != "localhost")?;
+    // Podman keeps the user's own images under this name.
+    let local = format!("localhost/{name}");
+    if run(Command::new("podman").args(["--log-level=error", "image", "exists", &local]), sources).is_ok() {
+        return Some(local);
+    }
+    // Other registries may need a login, which a mirror does not have.
+    if let Some(mirror) = mirror.filter(|_| reference.registry == ImageReference::DOCKER_HUB) {
+        reference.registry = mirror.location().to_owned();
+    }
+    Some(reference.to_string())
 }
 
 /// Builds the Dockerfile `text` in a context without other files.
@@ -88,12 +136,7 @@ pub(super) fn import_local(
 }
 
 fn failure(message: String, error: &io::Error) -> CommandError {
-    let text = error.to_string();
-    let failure = text.lines().fold(CommandError::new(message), |failure, line| failure.cause(line.to_owned()));
-    match text.contains("short-name") {
-        true => failure.hint("use fully qualified image names in FROM, such as docker.io/library/python:3"),
-        false => failure,
-    }
+    error.to_string().lines().fold(CommandError::new(message), |failure, line| failure.cause(line.to_owned()))
 }
 
 fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::Result<StoredImage> {

@@ -275,11 +275,13 @@ const STORAGE_SETTINGS: &str = "/tmp/storage.conf";
 const ENGINE_SETTINGS: &str = "/tmp/containers.conf";
 
 /// The environment of the worker.
-pub(super) const VARIABLES: [(&str, &str); 6] = [
+pub(super) const VARIABLES: [(&str, &str); 7] = [
     ("ICEFIELD_REPOSITORY", "/source"),
     ("ICEFIELD_HOME", "/work/icefield"),
     ("XDG_RUNTIME_DIR", "/tmp"),
     ("CONTAINERS_STORAGE_CONF", STORAGE_SETTINGS),
     ("CONTAINERS_CONF", ENGINE_SETTINGS),
     ("BUILDAH_ISOLATION", "chroot"),
+    // After `pivot_root`, Podman 5 would remount the sandbox's read-only root, which it may not.
+    ("BUILDAH_NOPIVOT", "true"),
 ];

@@ -1,0 +1,189 @@
+//! Finds the images that a Dockerfile refers to, so that Podman gets their full names.
+//!
+//! To Docker, `python` means `docker.io/library/python`. To Podman it means whatever the machine's `registries.conf` and its aliases say:
+//! on Debian, nothing for `nginx`, and another image for `fedora`. No option of `podman build` overrides the aliases.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use parse_dockerfile::{Flag, Instruction, parse};
+
+/// Returns `dockerfile` with each image name after `FROM`, `COPY --from=` and `RUN --mount=from=` replaced by the result of `rename`.
+/// `arguments` are the values of the build's `ARG`s.
+///
+/// Names for which `rename` returns `None` stay, and so does a file that cannot be parsed: Podman reports what is wrong with them.
+pub(super) fn rename_images(
+    dockerfile: &str,
+    arguments: &BTreeMap<String, String>,
+    mut rename: impl FnMut(&str) -> Option<String>,
+) -> String {
+    let mut renamed = dockerfile.to_owned();
+    for (span, name) in find_images(dockerfile, arguments).into_iter().rev() {
+        if let Some(name) = rename(&name) {
+            renamed.replace_range(span, &name);
+        }
+    }
+    renamed
+}
+
+/// Returns the place and the value of each image name, in the order of the file.
+fn find_images(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Range<usize>, String)> {
+    let dockerfile = &without_here_documents(dockerfile);
+    let Ok(parsed) = parse(dockerfile) else { return Vec::new() };
+    let mut variables = arguments.clone();
+    for word in parsed.global_args().flat_map(|line| shlex::split(&line.arguments.value)).flatten() {
+        if let Some((name, default)) = word.split_once('=')
+            && let Some(default) = expand(default, &variables)
+        {
+            variables.entry(name.to_owned()).or_insert(default);
+        }
+    }
+    let mut images = Vec::new();
+    let mut earlier_stages = BTreeSet::from(["scratch".to_owned()]);
+    for stage in parsed.stages() {
+        let image = &stage.from.image;
+        let name = expand(&image.value.replace('"', ""), &variables);
+        let name = name.filter(|name| !earlier_stages.contains(&name.to_lowercase()));
+        images.extend(name.map(|name| (image.span.clone(), name)));
+        earlier_stages.extend(stage.from.as_.iter().map(|(_, name)| name.value.to_lowercase()));
+        for instruction in stage.instructions {
+            let flags = match instruction {
+                Instruction::Copy(copy) => &copy.options[..],
+                Instruction::Run(run) => &run.options[..],
+                _ => &[],
+            };
+            images.extend(flags.iter().filter_map(|flag| source_of(flag, dockerfile)).filter(|(_, name)| {
+                let mut stages = parsed.stages().filter_map(|stage| stage.from.as_.as_ref());
+                name.parse::<usize>().is_err() && !stages.any(|(_, stage)| stage.value.eq_ignore_ascii_case(name))
+            }));
+        }
+    }
+    images
+}
+
+/// Overwrites here-documents with spaces, so that all else keeps its place. The parser knows them only at the start of a command, and not
+/// in `RUN cat <<END`.
+fn without_here_documents(dockerfile: &str) -> String {
+    let mut lines: Vec<String> = dockerfile.split('\n').map(str::to_owned).collect();
+    let last_lines: BTreeMap<&str, usize> = dockerfile.split('\n').map(str::trim).zip(0..).collect();
+    let mut delimiters = VecDeque::<String>::new();
+    let mut is_continued = false;
+    for (number, line) in lines.iter_mut().enumerate() {
+        if let Some(delimiter) = delimiters.front().filter(|_| !is_continued) {
+            if line.trim() == delimiter {
+                delimiters.pop_front();
+            }
+            *line = " ".repeat(line.len());
+        } else if !line.trim_start().starts_with('#') {
+            let words = line.split_whitespace().filter_map(|word| word.strip_prefix("<<"));
+            let words = words.map(|word| word.trim_start_matches('-').trim_matches(['"', '\'']));
+            let is_closed = |word: &&str| !word.is_empty() && last_lines.get(word).is_some_and(|last| *last > number);
+            delimiters.extend(words.filter(is_closed).map(str::to_owned));
+            is_continued = line.trim_end().ends_with('\\');
+            *line = line.replace("<<", "  ");
+        }
+    }
+    lines.join("\n")
+}
+
+/// Returns the place and the value of the stage or image in `--from=NAME` or `--mount=…,from=NAME`.
+fn source_of(flag: &Flag<'_>, dockerfile: &str) -> Option<(Range<usize>, String)> {
+    let value = flag.value.as_ref()?;
+    let name = match &*flag.name.value {
+        "from" => &value.value,
+        "mount" => value.value.split(',').find_map(|field| field.strip_prefix("from="))?,
+        _ => return None,
+    };
+    let text = dockerfile.get(flag.span())?;
+    let start = flag.span().start + text.find(&format!("from={name}"))? + "from=".len();
+    Some((start..start + name.len(), name.to_owned()))
+}
+
+/// Expands `$NAME`, `${NAME}`, and the modifiers `-`, `:-`, `+` and `:+`. Returns `None` for any other syntax.
+fn expand(mut text: &str, variables: &BTreeMap<String, String>) -> Option<String> {
+    let split_name = |text: &'_ str| text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
+    let mut expanded = String::new();
+    while let Some((before, rest)) = text.split_once('$') {
+        let (reference, after) = match rest.strip_prefix('{') {
+            Some(braced) => braced.split_at(closing_brace(braced)?),
+            None => rest.split_at(split_name(rest)),
+        };
+        text = &after[usize::from(rest.starts_with('{'))..];
+        let (name, modifier) = reference.split_at(split_name(reference));
+        let value = variables.get(name).filter(|value| !(modifier.starts_with(':') && value.is_empty()));
+        expanded += before;
+        let mut word = modifier.trim_start_matches(':').chars();
+        expanded += &match (word.next(), value) {
+            (None | Some('-'), Some(value)) => value.clone(),
+            (None | Some('+'), None) => String::new(),
+            (Some('-' | '+'), _) if modifier.len() <= MAX_LENGTH => expand(word.as_str(), variables)?,
+            _ => return None,
+        };
+        if expanded.len() > MAX_LENGTH {
+            return None;
+        }
+    }
+    Some(expanded + text)
+}
+
+/// No image name is longer. The limit bounds the recursion, and the growth of `ARG`s that repeat each other.
+const MAX_LENGTH: usize = 1_024;
+
+/// Returns the index of the `}` that closes a brace just before `text`.
+fn closing_brace(text: &str) -> Option<usize> {
+    let mut depth = 1;
+    text.find(|c| {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        depth == 0
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marked(dockerfile: &str) -> String {
+        let arguments = [("TARGETARCH", "amd64"), ("GIVEN", "node")].map(|(name, value)| (name.into(), value.into()));
+        rename_images(dockerfile, &arguments.into(), |name| Some(format!("<{name}>")))
+    }
+
+    #[test]
+    fn images_are_renamed_but_stages_and_scripts_are_not() {
+        let dockerfile = r#"# syntax=docker/dockerfile:1
+ARG VERSION=3.11 GIVEN=ruby
+ARG BASE="python:${VERSION}-slim"
+from --platform=$BUILDPLATFORM \
+    $BASE AS Build-amd64
+RUN --mount=type=bind,from=alpine:3,target=/a --mount=type=cache,target=/b psql <<END
+FROM users
+END
+COPY <<-'A' <<B /etc/
+	A
+FROM orders
+B
+RUN echo $((1 <<2))
+FROM build-${TARGETARCH}
+FROM ${REGISTRY:+${REGISTRY}/}${GIVEN}:${TAG:-22} AS nginx
+FROM scratch
+COPY --from=nginx /a /a
+COPY --from=0 /b /b
+COPY --chown=1 --from=prom/prometheus /c /c
+"#;
+        let expected = dockerfile
+            .replace("$BASE AS", "<python:3.11-slim> AS")
+            .replace("alpine:3", "<alpine:3>")
+            .replace("${REGISTRY:+${REGISTRY}/}${GIVEN}:${TAG:-22}", "<node:22>")
+            .replace("prom/prometheus", "<prom/prometheus>");
+        assert_eq!(marked(dockerfile), expected);
+        assert_eq!(marked("FROM nginx AS nginx"), "FROM <nginx> AS nginx");
+    }
+
+    #[test]
+    fn what_is_not_understood_is_left_to_podman() {
+        let doubling = (0..64).map(|n| format!("ARG A{}=$A{n}$A{n}.\n", n + 1)).collect::<String>() + "FROM ${A64?}";
+        let nested = format!("FROM {}{}", "${A:-".repeat(100_000), "}".repeat(100_000));
+        for dockerfile in ["FROM", "FROM ${A%b}", "FROM ${A", "FROM ${Aé}", &doubling, &nested] {
+            assert_eq!(marked(dockerfile), dockerfile);
+        }
+    }
+}
