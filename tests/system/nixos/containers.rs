@@ -56,6 +56,7 @@ mod platforms {
         assert_ne!(node.shell("shop", "awk '{ print $2 }' /proc/1/uid_map"), "0\n");
         assert_eq!(in_store("ls | grep -c -e '-debian$' -e '\\.drv$'"), "1\n");
         assert_eq!(in_store("cd *-debian; mount -o remount,bind,rw .; touch new || echo refused"), "refused\n");
+        assert_eq!(in_store("stat -c %u:%g *-debian"), "0:0\n");
         assert_eq!(in_store("test -L *-link && ! cat *-link && echo dangling"), "dangling\n");
 
         let overwrite =

@@ -25,6 +25,8 @@ let
     ln -s /usr /run/current-system/sw
     ${toString (map install (builtins.attrNames etc))}
     touch /etc/machine-id
+    # Like logrotate, whose check is a unit of every NixOS.
+    [ "$(stat -c %u "$0")" = 0 ] || { echo "$0 has the wrong owner" >/dev/console; exit 1; }
     exec /lib/systemd/systemd
   '';
 

@@ -6,7 +6,7 @@
 //!
 //! - `spec` and `options` turn a unit into options of Podman.
 //! - `run` is the monitor's work. `pod`, `environment` and `streams` handle single containers for it.
-//! - `mounts` has the options for mounts; `mount_setup` prepares their sources before the first container starts.
+//! - `mounts` has the options for mounts; `mount_setup` prepares their sources before the first container starts, using `idmap`.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `enter` does tasks in a running container.
 //! - `nixos` and `terminal` have what a container with its own systemd needs besides.
@@ -14,6 +14,7 @@
 mod enter;
 mod environment;
 mod hook;
+mod idmap;
 mod mount_setup;
 mod mounted_image;
 mod mounts;

@@ -15,6 +15,7 @@ use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
+use super::idmap;
 use super::mounted_image::MountedImage;
 use super::spec::ContainerSpec;
 use crate::accounts::ContainerIds;
@@ -31,6 +32,9 @@ use crate::volume_files::{FileOwner, OwnerMap, ensure_directory, find, is_empty,
 /// The timeout of `shim mounts`, which may copy a whole image.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(1_800);
 
+/// The mount point of the Nix store among the pinned subpaths.
+const STORE_DIR: &str = "store";
+
 /// The work that precedes the first container of a run.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MountSetup {
@@ -42,6 +46,8 @@ pub(super) struct MountSetup {
     subpaths_dir: PathBuf,
     scratch_dir: PathBuf,
     scratch: BTreeSet<Name>,
+    /// The node's Nix store, if it must be mounted for the containers' user namespace.
+    store: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,6 +114,7 @@ impl MountSetup {
             subpaths_dir: host.dirs.subpaths().join(&run),
             scratch_dir: host.dirs.scratch().join(&run),
             scratch: BTreeSet::new(),
+            store: None,
         }
     }
 
@@ -132,6 +139,30 @@ impl MountSetup {
     pub(super) fn add_scratch(&mut self, name: &Name) -> PathBuf {
         self.scratch.insert(name.clone());
         self.scratch_dir.join(name.as_str())
+    }
+
+    /// Returns the directory from which Podman must mount the paths of the Nix store in `directory`. They belong to the containers' root
+    /// there, as programs such as logrotate and ssh demand of their configuration.
+    pub(super) fn add_store(&mut self, directory: PathBuf) -> PathBuf {
+        if !matches!(self.owners, OwnerMap::Shifted(_)) {
+            return directory;
+        }
+        self.store = Some(directory);
+        self.subpaths_dir.join(STORE_DIR)
+    }
+
+    /// Mounts the store of [`Self::add_store`]. Returns a warning if its owners cannot be mapped, which most programs tolerate.
+    pub(super) fn mount_store(&self, podman: &Podman) -> io::Result<Option<String>> {
+        let (Some(store), OwnerMap::Shifted(ids)) = (&self.store, self.owners) else { return Ok(None) };
+        let target = self.subpaths_dir.join(STORE_DIR);
+        self.create_run_directory(&self.subpaths_dir)?;
+        fs::create_dir_all(&target)?;
+        let Err(error) = idmap::mount_read_only(store, &target, ids, &podman.path) else { return Ok(None) };
+        mount_bind(store, &target).context("mount the Nix store")?;
+        Ok(Some(format!(
+            "the Nix store belongs to nobody in this container: {} needs a file system with ID-mapped mounts, such as ext4: {error}",
+            store.display()
+        )))
     }
 
     /// Returns the trusted path at which a subpath is mounted. Podman cannot be given the subpath itself: a running container could swap

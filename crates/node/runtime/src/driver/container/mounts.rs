@@ -66,6 +66,11 @@ impl<'a> Mounts<'a> {
         Ok(options)
     }
 
+    /// Returns the directory from which to mount the Nix store, or paths in it.
+    pub(super) fn nix_store(&mut self) -> PathBuf {
+        self.setup.add_store(self.host.nix.physical_directory())
+    }
+
     pub(super) fn finish(self) -> MountSetup {
         self.setup
     }

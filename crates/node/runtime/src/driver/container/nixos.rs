@@ -92,14 +92,15 @@ pub(super) fn remove_unused(host: &DriverHost) {
     }
 }
 
-pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, StartError> {
+/// Returns the root of a replica, whose store paths are mounted from the directory `store`.
+pub(super) fn root(host: &DriverHost, launch: &Launch<'_>, store: &Path) -> Result<Root, StartError> {
     if !launch.account.is_some_and(|account| ContainerIds::HOST_ID_RANGE.contains(&account.uid)) {
         return Err(StartError::permanent("a NixOS container needs a user namespace, so the agent must run as root"));
     }
     let closure = built_closure(launch.unit, launch.system)?;
     let root = roots(host).join(closure.base_name());
     let mut options =
-        store_mounts(host, &root).context("list the container's Nix closure").map_err(StartError::retryable)?;
+        store_mounts(host, &root, store).context("list the container's Nix closure").map_err(StartError::retryable)?;
     options.extend(OPTIONS.map(str::to_owned));
     let variables = launch.variables.keys().chain(launch.unit.secret_env.keys()).cloned();
     Ok(Root {
@@ -111,13 +112,13 @@ pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, Start
     })
 }
 
-fn store_mounts(host: &DriverHost, root: &Path) -> io::Result<Vec<String>> {
+fn store_mounts(host: &DriverHost, root: &Path, store: &Path) -> io::Result<Vec<String>> {
     let mut options = Vec::new();
     for entry in fs::read_dir(store_in(root, host))? {
         let entry = entry?;
         if !entry.file_type()?.is_symlink() {
             let path = text(&Path::new(host.nix.store_directory()).join(entry.file_name()));
-            options.push(bind(host.nix.physical_path(&path).as_ref(), &path, "ro"));
+            options.push(bind(&store.join(entry.file_name()), &path, "ro"));
         }
     }
     Ok(options)

@@ -35,6 +35,9 @@ pub(super) async fn run(
         let _ = setpriority_process(None, settings.nice.into());
     }
     settings.mounts.prepare(&settings.podman)?;
+    if let Some(warning) = settings.mounts.mount_store(&settings.podman)? {
+        monitor.console.write(format!("icefield: {warning}\n").as_bytes());
+    }
     let terminal =
         settings.systemd_user.map(ConsoleTerminal::open).transpose().context("open the container's console")?;
     settings

@@ -79,16 +79,16 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         .ok_or_else(|| StartError::retryable("Podman's runtime directory was deleted; restart the agent"))?;
     let container = launch.unit.run.containers().next();
     let mut image = None;
+    let mut mounts = Mounts::new(host, launch);
     let mut root = match &launch.unit.run {
-        Run::Nixos(_) => super::nixos::root(host, launch)?,
+        Run::Nixos(_) => super::nixos::root(host, launch, &mounts.nix_store())?,
         Run::Container(container) => match container.image {
-            Image::Nix { .. } => closure_root(host, launch, container, &podman)?,
+            Image::Nix { .. } => closure_root(host, launch, container, &podman, &mounts.nix_store())?,
             _ => image_root(image.insert(NodeImage::of(host, launch.unit, launch.system)?), launch, container)?,
         },
         _ => return Err(StartError::permanent("the unit is not a container")),
     };
     let closure = root.closure.take();
-    let mut mounts = Mounts::new(host, launch);
     let mut main = container_run(host, launch, root)?;
     main.options.extend(mounts.add(container, image.as_ref())?);
     let mut tasks = Vec::new();
@@ -203,6 +203,7 @@ fn closure_root(
     launch: &Launch<'_>,
     container: &Container,
     podman: &Podman,
+    store: &Path,
 ) -> Result<Root, StartError> {
     let closure = built_closure(launch.unit, launch.system)?.as_str();
     let on_node = PathBuf::from(host.nix.physical_path(closure));
@@ -210,8 +211,7 @@ fn closure_root(
     if arguments[0].contains('/') {
         arguments[0] = text(&Path::new(closure).join(&arguments[0]));
     }
-    let mut options =
-        vec![format!("--volume={}:{}:ro", host.nix.physical_directory().display(), host.nix.store_directory())];
+    let mut options = vec![bind(store, host.nix.store_directory(), "ro")];
     options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
     options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
     let image = empty_root(podman);
