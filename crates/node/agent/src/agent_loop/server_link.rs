@@ -268,7 +268,8 @@ impl AgentLoop {
     /// Spawns the tasks that manage the host's configuration.
     fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
-            link.spawn(maintain_nameserver_entry(path.clone(), dns, self.tasks.events()));
+            let tool_path = self.launcher.drivers.host.tool_path.clone();
+            link.spawn(maintain_nameserver_entry(path.clone(), dns, tool_path, self.tasks.events()));
         }
         if let Some(is_blocked) = self.config.host.blocks_metadata {
             link.spawn(block_metadata_service(Arc::clone(&self.launcher.drivers), is_blocked));

@@ -3,6 +3,7 @@
 mod firewall;
 mod metadata;
 mod resolv_conf;
+mod resolved;
 mod sshd;
 
 pub use firewall::FIREWALL_TABLE;

@@ -1,7 +1,7 @@
 //! Keeps the agent first in the host's `resolv.conf`, so that processes outside sandboxes can resolve service names.
 //!
 //! The other name servers stay. While the agent is down, queries to its loopback address fail immediately, and resolvers fall back to the
-//! next server.
+//! next server. If that file names the stub of systemd-resolved, which owns it, it is left alone: see [`super::resolved`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::{fs, io};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::resolved;
 use crate::agent_loop::AgentEvent;
 
 /// The interval between checks. DHCP clients rewrite the file at each renewal of their lease.
@@ -20,15 +21,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn maintain_nameserver_entry(
     path: PathBuf,
     own: SocketAddr,
+    tool_path: String,
     events: mpsc::UnboundedSender<AgentEvent>,
 ) {
     let mut reported = None;
+    let mut is_routed = false;
     loop {
         let file = path.clone();
-        let Ok(registered) = spawn_blocking(move || register(&file, own)).await else { return };
-        let problem = registered.err().map(|error| {
-            format!("host processes cannot resolve service names: cannot add {own} to {}: {error}", path.display())
+        let tool_path = tool_path.clone();
+        let registered = spawn_blocking(move || {
+            register(&file, own).map_err(|error| format!("cannot add {own} to {}: {error}", file.display()))?;
+            resolved::route_service_names(own.ip(), &tool_path, is_routed)
+                .map_err(|error| format!("cannot add {own} to systemd-resolved: {error}"))
         });
+        let Ok(registered) = registered.await else { return };
+        is_routed = registered == Ok(true);
+        let problem = registered.err().map(|error| format!("host processes cannot resolve service names: {error}"));
         if problem != reported {
             reported = problem;
             if events.send(AgentEvent::ResolvConfChanged(reported.clone())).is_err() {
@@ -60,6 +68,9 @@ fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
 fn with_primary_nameserver(text: &str, own: IpAddr) -> Option<String> {
     let own = format!("nameserver {own}");
     let is_server = |line: &&str| line.starts_with("nameserver");
+    if text.lines().find(is_server) == Some("nameserver 127.0.0.53") && resolved::is_running() {
+        return None;
+    }
     let ordered: Vec<String> = text.lines().map(without_rotate).collect();
     if text.lines().find(is_server) == Some(&own) && text.lines().eq(&ordered) {
         return None;
