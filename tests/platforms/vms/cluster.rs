@@ -53,7 +53,7 @@ impl Cluster {
         guest.shell(&format!(
             "mkdir -p /etc/systemd/system/icefield-agent.service.d
              printf '[Service]\\nUser={user}\\n' > /etc/systemd/system/icefield-agent.service.d/user.conf
-             icefield install --yes --name {node} --address {address} --server {url} --token {token}"
+             icefield install --yes --no-packages --name {node} --address {address} --server {url} --token {token}"
         ));
         guest.until("its agent is heard of", |_| self.has_joined(node));
     }

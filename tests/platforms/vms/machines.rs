@@ -232,7 +232,9 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     let install = |number, more: &[&str]| {
         let on = format!("ssh://root@{}", address(number));
         let address = address(number);
-        succeed(&[&["install", "--on", &on, "--address", &address, "--program", "first"], more].concat())
+        succeed(
+            &[&["install", "--on", &on, "--address", &address, "--program", "first", "--no-packages"], more].concat(),
+        )
     };
     assert!(install(1, &["--new-cluster", "--dry-run"]).contains("ProtectSystem=strict"));
     workstation.shell(1, "test ! -e /usr/local/bin/icefield");

@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256, digest};
 
 use super::replace::ROLLBACK_TIMER;
 use super::restore::MARKER;
-use super::{AGENT_DATA, PACKAGED_BINARY, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
+use super::{AGENT_DATA, PACKAGED_BINARY, PROGRAM, SERVER_DATA, Shell, Unit, nixos, packages};
 use crate::system::Context as _;
 
 /// A script that prints [`HostFacts::addresses`]. A minimal Debian has no `ip`. Its `hostname` does not name the interfaces, so it is used
@@ -110,16 +110,12 @@ pub struct HostFacts {
     pub node_token: Option<TokenId>,
     /// The CAs that the node trusts.
     pub node_bundle: Option<Bundle>,
-    /// The Debian packages of the programs that the cluster network needs, and that the host lacks.
-    pub missing_packages: Vec<String>,
-    /// The Debian packages that the host lacks to build, run and back up pushed applications.
-    pub missing_push_packages: Vec<String>,
+    /// The Debian packages that any role needs, and whose programs the host lacks.
+    missing_packages: Vec<String>,
     /// True if the host installs packages with APT.
     pub has_apt: bool,
     /// The address in the unit of its server, if the host still has that address.
     pub server_address: Option<IpAddr>,
-    /// True if the host has restic, which backups need.
-    pub has_restic: bool,
     /// The unit file hashes of running units whose binary has not been replaced since they started.
     pub(super) running: Vec<String>,
     /// True if an upgrade is neither committed nor rolled back yet.
@@ -155,30 +151,16 @@ impl HostFacts {
             echo "token=$(cat {AGENT_DATA}/joined-with 2>/dev/null)"
             echo "node-bundle=$(cat {AGENT_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
             echo "server-bundle=$(cat {SERVER_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
-            missing=
-            need() {{ command -v "$1" >/dev/null || missing="$missing $2"; }}
-            need nft nftables; need wg wireguard-tools; need conntrack conntrack
-            [ -d /sys/module/wireguard ] || modprobe -qn wireguard 2>/dev/null || need wireguard-go wireguard-go
-            echo "missing=$missing"
-            missing=
-            need git git; need bwrap bubblewrap; need slirp4netns slirp4netns; need ip iproute2; need restic restic
-            need podman podman; need newuidmap uidmap; need git-lfs git-lfs; need ssh openssh-client
-            [ -e /usr/libexec/podman/catatonit ] || need catatonit catatonit
-            if command -v apt-get >/dev/null; then
-              echo apt=
-              need update-ca-certificates ca-certificates
-              python3 -I -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
-            fi
-            echo "missing-for-push=$missing"
+            echo "missing=$({{ {list_missing} }} | xargs)"
+            command -v apt-get >/dev/null && echo apt=
             echo "listen=$(command_of {server} | sed -n 's/.* --listen \([^ ]*\) .*/\1/p')"
-            command -v restic >/dev/null && echo restic=
             for unit in {server} {agent} {git}; do
               program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
                 echo "running-$unit=$(sha256sum < $units/$unit.service | cut -c -64)"
             done
             systemctl -q is-active {ROLLBACK_TIMER}.timer 2>/dev/null && echo upgrading=
-            true"#, nixos_units = nixos::UNITS, arguments = nixos::arguments_file("$1"),
+            true"#, list_missing = packages::list_missing(), nixos_units = nixos::UNITS, arguments = nixos::arguments_file("$1"),
         ))?;
         let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();
         let text = |key: &str| facts.get(key).map(|value| (*value).to_owned());
@@ -207,12 +189,15 @@ impl HostFacts {
             node_bundle: bundle("node-bundle"),
             server_bundle: bundle("server-bundle"),
             missing_packages: words("missing"),
-            missing_push_packages: words("missing-for-push"),
             has_apt: facts.contains_key("apt"),
             running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
-            has_restic: facts.contains_key("restic"),
             is_upgrading: facts.contains_key("upgrading"),
         })
+    }
+
+    /// Returns true if the machine lacks the programs of this Debian package, which one of its roles may need.
+    pub fn lacks(&self, package: &str) -> bool {
+        self.missing_packages.iter().any(|missing| missing == package)
     }
 
     /// Returns true if the machine runs exactly this unit.

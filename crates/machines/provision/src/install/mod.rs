@@ -4,6 +4,7 @@
 
 mod host_facts;
 mod nixos;
+mod packages;
 mod plan;
 mod replace;
 mod restore;

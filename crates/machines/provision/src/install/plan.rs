@@ -212,7 +212,7 @@ impl fmt::Display for Step {
             Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),
             Self::StartGit => write!(f, "enable and start {}", Unit::GIT),
             Self::StartAgent => {
-                write!(f, "enable and start {}; it adds itself to /etc/resolv.conf", Unit::AGENT)
+                write!(f, "enable and start {}; it registers as a name server", Unit::AGENT)
             }
         }
     }

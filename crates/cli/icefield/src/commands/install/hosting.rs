@@ -40,7 +40,7 @@ const HEADING: &str = "Hosting applications";
 /// The options that make a new cluster ready for `git push`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct HostingArgs {
-    /// Serve pushed applications at `https://NAME.DOMAIN`. This installs missing packages, a git endpoint and a gateway, and writes
+    /// Serve pushed applications at `https://NAME.DOMAIN`. This installs a git endpoint and a gateway, and writes
     /// fleet.star. The DNS record `*.DOMAIN` must point at the machine
     #[arg(long, requires_all = ["new_cluster", "email"], conflicts_with_all = ["restore", "no_agent"], help_heading = HEADING)]
     pub(super) domain: Option<String>,

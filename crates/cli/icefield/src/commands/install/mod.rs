@@ -32,9 +32,9 @@ const S3_VARIABLES: [&str; 4] =
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
-/// Shows a plan, asks for confirmation, copies this binary to /usr/local/bin, and writes and starts systemd units. The machine joins the
-/// cluster that you are logged in to, or bootstraps a new one. The command is idempotent. It requires root or passwordless sudo. On NixOS,
-/// the units of the node's base take over at the first `icefield apply`.
+/// Shows a plan, asks for confirmation, installs missing packages such as Podman, copies this binary to /usr/local/bin, and writes and
+/// starts systemd units. The machine joins the cluster that you are logged in to, or bootstraps a new one. The command is idempotent. It
+/// requires root or passwordless sudo. On NixOS, the node's base brings the packages and takes over at the first `icefield apply`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InstallArgs {
     /// Install on this remote machine instead of locally
@@ -56,12 +56,15 @@ pub(crate) struct InstallArgs {
     /// Run a server, too; a cluster should have three or five
     #[arg(long)]
     as_server: bool,
-    /// Give the server a git endpoint, for `git push` and `icefield gitops`. The machine needs git and bubblewrap
+    /// Give the server a git endpoint, for `git push` and `icefield gitops`. --domain and --restore do that, too
     #[arg(long)]
     git: bool,
     /// Run only the server, and no replicas
     #[arg(long)]
     no_agent: bool,
+    /// Install no packages, and do without the features that need the missing ones
+    #[arg(long)]
+    no_packages: bool,
     /// The node and server name [default: the hostname]
     #[arg(long)]
     name: Option<Name>,
@@ -127,11 +130,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             "this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh",
         )
     })?;
-    let installation = arguments.installation(cluster, &survey, place)?;
-    let hosting = arguments.hosting.plan(&shell, &survey, &installation.name)?;
-    if hosting.is_none() {
-        warn_of_missing_packages(&installation, &survey, place)?;
+    let mut installation = arguments.installation(cluster, &survey, place)?;
+    let missing = installation.missing_packages(&survey);
+    if arguments.installs_packages(&installation, &survey, place)? {
+        installation.packages = missing;
+    } else if !missing.is_empty() && !survey.is_nixos {
+        output::line(&format!("{} {place} lacks {}", style("!").yellow(), missing.join(", ")))?;
     }
+    let hosting = arguments.hosting.plan(&shell, &survey, &installation.name)?;
     let steps = installation.steps(&survey);
     let Installation { name, address, .. } = &installation;
     let roles = [("a server", installation.server), ("a node", installation.agent)];
@@ -183,8 +189,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     for step in &steps {
         let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
         let report = installation.take(step, &shell, first).map_err(|error| {
+            let other = if matches!(step, Step::InstallPackages(_)) { ", or add --no-packages" } else { "" };
             CommandError::caused_by(format!("cannot {step}"), &error)
-                .hint("fix the cause, then run the same command to resume")
+                .hint(format!("fix the cause, then run the same command to resume{other}"))
         })?;
         report.as_deref().map_or(Ok(()), output::line)?;
     }
@@ -291,8 +298,8 @@ impl InstallArgs {
             name,
             address,
             server,
-            git: self.git || self.hosting.domain.is_some(),
-            packages: self.packages(survey, place)?,
+            git: self.git || self.hosting.domain.is_some() || self.restore.is_some() && !survey.is_nixos,
+            packages: Vec::new(),
             is_nixos: survey.is_nixos,
             agent: !self.no_agent,
             rejoins: !self.no_agent
@@ -305,19 +312,36 @@ impl InstallArgs {
         })
     }
 
-    /// Returns the packages to install for `--domain`, and rejects a machine that lacks some and has no APT.
-    fn packages(&self, survey: &HostFacts, place: &str) -> Result<Vec<String>, CommandError> {
-        if self.hosting.domain.is_none() {
-            return Ok(Vec::new());
+    /// Returns true if APT is to install the missing packages. Otherwise it rejects a machine that must not do without them.
+    fn installs_packages(
+        &self,
+        installation: &Installation,
+        survey: &HostFacts,
+        place: &str,
+    ) -> Result<bool, CommandError> {
+        if survey.has_apt && !self.no_packages && !survey.is_nixos {
+            return Ok(true);
         }
-        let packages = [survey.missing_packages.as_slice(), survey.missing_push_packages.as_slice()].concat();
-        if !packages.is_empty() && !survey.has_apt {
-            return Err(CommandError::new(format!(
-                "{place} lacks programs that pushes need, and has no APT to install them"
-            ))
-            .hint(format!("install the equivalents of Debian's {}", packages.join(", "))));
+        let is_essential = |package: &String| match package.as_str() {
+            "restic" if self.restore.is_some() => true,
+            // Nothing else would protect the replicas' ports.
+            "nftables" if is_public(installation.address) && !survey.is_nixos => true,
+            _ => self.hosting.domain.is_some() && package != "keepalived" && !self.no_packages,
+        };
+        let missing = installation.missing_packages(survey);
+        let essential: Vec<String> = missing.iter().filter(|package| is_essential(package)).cloned().collect();
+        let refusal = |packages: &[String]| {
+            CommandError::new(format!("{place} lacks these packages, by their names in Debian: {}", packages.join(" ")))
+        };
+        if !missing.is_empty() && !survey.is_nixos && !self.no_packages {
+            return Err(refusal(&missing)
+                .cause("it has no APT to install them")
+                .hint("install them, or pass --no-packages to do without the features that need them"));
         }
-        Ok(packages)
+        if !essential.is_empty() {
+            return Err(refusal(&essential).hint("install them, and repeat this command"));
+        }
+        Ok(false)
     }
 
     /// Returns the backup of `--restore`, and rejects a machine that cannot restore it.
@@ -326,10 +350,6 @@ impl InstallArgs {
         if (survey.server.is_some() || survey.server_has_state) && !survey.server_was_restored {
             return Err(CommandError::new(format!("{place} already has a server"))
                 .hint("restore on a new machine; docs/operations.md shows how to restore the servers in place"));
-        }
-        if !survey.has_restic {
-            return Err(CommandError::new(format!("{place} lacks restic, which reads the backups"))
-                .hint("on Debian: apt install restic"));
         }
         let credential = |name| Some((name, variable(name)?.into_encoded_bytes().into()));
         Ok(Some(BackupSource {
@@ -383,7 +403,7 @@ impl InstallArgs {
             let public = survey.addresses.iter().copied().find(|address| address.is_ipv4() && is_public(*address));
             preferred = dialled.filter(|address| is_public(*address)).or(public);
         }
-        let address = preferred.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
+        preferred.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             if survey.addresses.is_empty() {
                 return CommandError::new(format!("cannot find an address of {place}"))
                     .hint("install iproute2 there, or pass the address with --address");
@@ -391,15 +411,7 @@ impl InstallArgs {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
                 .hint("choose one with --address")
-        })?;
-        let lacks_nft = survey.missing_packages.iter().any(|package| package == "nftables");
-        if !self.no_agent && is_public(address) && lacks_nft && !survey.is_nixos && !is_hosting {
-            return Err(CommandError::new(format!(
-                "{address} is public, and {place} has no nftables to protect its replicas"
-            ))
-            .hint(install_hint(survey)));
-        }
-        Ok(address)
+        })
     }
 
     /// Returns false if the machine is already a node of a different cluster.
@@ -458,26 +470,6 @@ impl InstallArgs {
             None => connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL)),
         }
     }
-}
-
-fn warn_of_missing_packages(installation: &Installation, survey: &HostFacts, place: &str) -> Result<(), CommandError> {
-    if installation.agent && !survey.missing_packages.is_empty() {
-        let warning = format!("{place} lacks programs that the cluster network needs; {}", install_hint(survey));
-        output::line(&format!("{} {warning}", style("!").yellow()))?;
-    }
-    if !survey.has_restic && !survey.is_nixos {
-        let warning = format!("{place} lacks restic, which backups need; on Debian: apt install restic");
-        output::line(&format!("{} {warning}", style("!").yellow()))?;
-    }
-    Ok(())
-}
-
-/// Says how the machine gets the programs that it lacks.
-fn install_hint(survey: &HostFacts) -> String {
-    if survey.is_nixos {
-        return "on NixOS, they come with the node's base".into();
-    }
-    format!("on Debian: apt install {}", survey.missing_packages.join(" "))
 }
 
 /// Returns true if `bundle` has the CA that `token` names.
