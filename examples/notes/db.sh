@@ -1,6 +1,5 @@
 # Starts PostgreSQL on the volume "data", which is empty the first time.
 set -e
-PATH="$PATH:$(echo /usr/lib/postgresql/*/bin)"  # Debian and Ubuntu install its binaries there.
 if [ ! -e "$VOLUME_DATA/PG_VERSION" ]; then
     initdb --pgdata="$VOLUME_DATA" --username=app --pwfile="$FILE_PASSWORD" --auth=scram-sha-256
     echo "host all all all scram-sha-256" >> "$VOLUME_DATA/pg_hba.conf"

@@ -1,7 +1,5 @@
 use std::process::Command;
 
-use icefield_lab::require;
-
 use crate::fleet::Fleet;
 use crate::machine::stdout_of;
 use crate::status::Status;
@@ -21,12 +19,6 @@ pub(crate) struct App {
 impl App {
     /// Creates the repository, its deployer and its secrets, and pushes the first release.
     pub(crate) fn deploy(fleet: &Fleet) -> Self {
-        require::programs(&[
-            "/bin/busybox",
-            "psql",
-            "pg_ctlcluster",
-            "/usr/lib/python3/dist-packages/psycopg2/__init__.py",
-        ]);
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/app");
         stdout_of(Command::new("cp").args(["-rL", source]).arg(fleet.operator().host_path("/root/shop"))).unwrap();
         fleet.operator().run(
@@ -78,6 +70,7 @@ impl App {
         status.service("shop/db")?.check_settled(1)?;
         status.service("shop/web")?.check_settled(self.replicas)?;
         status.service("shop/public")?.check_settled(fleet.nodes().count())?;
+        status.service("shop/assets")?.check_settled(2)?;
         status.service("shop/reports")?.check_settled(1)
     }
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::{fs, thread};
 
-use icefield_lab::{S3Server, require};
+use icefield_lab::{S3Server, TestImage, require};
 
 use crate::status::{Members, Status};
 use crate::watchdog::WEBHOOK_PORT;
@@ -33,9 +33,10 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Installs a cluster of three servers and the node behind NAT.
     pub(crate) fn install() -> Self {
-        require::programs(&["git", "bwrap", "restic", "slirp4netns"]);
+        require::programs(&["git", "/bin/busybox"]);
         let network = Network::new();
-        let laptop = Machine::new(&network, "laptop");
+        let laptop = Machine::workstation(&network, "laptop");
+        laptop.serve_registry("library/busybox:1", &TestImage::busybox());
         laptop.copy_program();
         let s3 = laptop.serve_s3();
 
@@ -73,7 +74,7 @@ impl Fleet {
         let names: Vec<String> = std::mem::take(&mut self.machines).into_keys().collect();
         self.home = Machine::behind_nat(&self.network, HOME);
         for name in names {
-            self.machines.insert(name.clone(), Machine::new(&self.network, &name));
+            self.machines.insert(name.clone(), self.boot(&name));
         }
     }
 
@@ -99,8 +100,14 @@ impl Fleet {
     pub(crate) fn create_machine(&mut self) -> String {
         self.created += 1;
         let name = format!("m{}", self.created);
-        self.machines.insert(name.clone(), Machine::new(&self.network, &name));
+        self.machines.insert(name.clone(), self.boot(&name));
         name
+    }
+
+    fn boot(&self, name: &str) -> Machine {
+        let machine = Machine::new(&self.network, name);
+        machine.use_registry(self.laptop.address());
+        machine
     }
 
     /// Runs `icefield install` for a machine, and waits until its server votes.

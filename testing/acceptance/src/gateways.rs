@@ -19,9 +19,9 @@ impl GatewayFleet {
 
     /// Installs the machines with the `icefield` that `copy_program` puts on the laptop.
     pub fn install(copy_program: impl FnOnce(&Machine)) -> Self {
-        require::programs(&["keepalived", "nft", "curl"]);
+        require::programs(&["curl"]);
         let network = Network::new();
-        let laptop = Machine::new(&network, "laptop");
+        let laptop = Machine::workstation(&network, "laptop");
         copy_program(&laptop);
         let machines = ["m0", "m1", "m2"].map(|name| Machine::new(&network, name));
         for (machine, role) in machines.iter().zip(["--new-cluster", "", ""]) {

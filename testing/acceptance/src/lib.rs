@@ -1,7 +1,8 @@
 //! The acceptance suite: a real application on installed machines, under faults.
 //!
 //! Three [`Machine`]s, each with its own systemd, sshd, network namespace and disk, are set up by `icefield install` as
-//! servers and nodes. A fourth is a node behind a NAT router. An application with PostgreSQL (`app/`) is deployed by
+//! servers and nodes. They run a minimal Debian 13, to which nothing else adds a package.
+//! A fourth is a node behind a NAT router. An application with PostgreSQL and a container (`app/`) is deployed by
 //! `git push`, and a client uses it through the gateway. A [`Scenario`]
 //! then performs [`Operation`]s, and checks after each:
 //!
@@ -28,7 +29,7 @@ mod wait;
 mod watchdog;
 
 pub use gateways::GatewayFleet;
-pub use machine::{Machine, Network, Shell, faketime};
+pub use machine::{Machine, Network, Shell, System, faketime};
 pub use operation::{BackupFault, Operation, Target};
 pub use scenario::Scenario;
 pub use wait::wait_for;

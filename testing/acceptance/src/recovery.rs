@@ -104,7 +104,7 @@ impl Scenario {
 fn restore_command(fleet: &Fleet, machine: &Machine) -> String {
     format!(
         "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={}
-        icefield install --on ssh://root@{} --new-cluster --git --restore s3:{} --recovery-key recovery.key --yes",
+        icefield install --on ssh://root@{} --new-cluster --restore s3:{} --recovery-key recovery.key --yes",
         S3Server::ACCESS_KEY,
         S3Server::SECRET_KEY,
         machine.address(),

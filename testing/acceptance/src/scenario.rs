@@ -75,6 +75,7 @@ impl Scenario {
             self.check_version()
         });
         wait_for("the node behind NAT", || self.check_node_behind_nat());
+        wait_for("the containers", || self.client.request("GET", "/assets/logo"));
         let before = self.client.acknowledged().last().copied().unwrap_or(0);
         wait_for("writes to succeed", || {
             let since: Vec<u64> = self.client.acknowledged().range(before + 1..).copied().collect();
@@ -104,7 +105,7 @@ impl Scenario {
             operator.try_run(&format!("curl -sS --fail --max-time 5 -H 'Host: shop.test' {gateway}/reports"))?;
         }
         operator.try_run("icefield logs shop/reports | grep -w ready")?;
-        operator.try_run("icefield exec shop/reports -- psql connect_timeout=5 --command 'SELECT 1'").map(drop)
+        operator.try_run("icefield exec shop/reports -- /opt/run psql connect_timeout=5 --command 'SELECT 1'").map(drop)
     }
 
     fn events(&self) -> Vec<Event> {

@@ -3,11 +3,6 @@
 # shellcheck shell=sh
 export ICEFIELD_REGISTRY_MIRROR="http://$NEIGHBOR:5000"
 
-use_registry() {
-  printf '%s\n' 'unqualified-search-registries = ["docker.io"]' '[[registry]]' 'prefix = "docker.io"' \
-    "location = '$NEIGHBOR:5000'" 'insecure = true' >/etc/containers/registries.conf
-}
-
 # Runs a command on the other machine.
 outside() {
   # shellcheck disable=SC2029

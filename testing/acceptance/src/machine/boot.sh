@@ -1,7 +1,8 @@
 # Boots a machine. It runs in a mount namespace of its own, so the mounts and the loop device go away with the machine.
-# Arguments: the image file, the host name, the network namespace, and the directory of an empty cgroup.
+# Arguments: the image file, the host name, the network namespace, the directory of an empty cgroup, and, except for a workstation, the
+# directory that `testing/debian-machine` has made.
 # shellcheck shell=sh
-image=$1 name=$2 network=$3 cgroup=$4
+image=$1 name=$2 network=$3 cgroup=$4 debian=$5
 
 # The machine gets cgroup v2, also where the host has both versions.
 echo $$ >"$cgroup/cgroup.procs"
@@ -14,8 +15,13 @@ mount -t tmpfs tmpfs /run
 root=/run/root
 mkdir $root
 mount -o loop,noinit_itable "$image" $root
-mount -o bind,ro /usr $root/usr
-mount --bind $root/local $root/usr/local
+if [ -n "$debian" ]; then
+  mount --mkdir -o bind,ro "$debian/mirror" $root/srv/mirror
+  mount -o bind,ro "$debian/opt" $root/opt
+else
+  mount -o bind,ro /usr $root/usr
+  mount --bind $root/local $root/usr/local
+fi
 
 # The network namespace outlives a power cut, but what the machine has configured in it must not.
 # shellcheck disable=SC2016

@@ -6,6 +6,7 @@
 mod shell;
 
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 
-use icefield_lab::{Hosts, S3Server, require};
+use icefield_lab::{Hosts, S3Server, TestImage, TestRegistry, require};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -22,12 +23,30 @@ pub(crate) use self::shell::stdout_of;
 use crate::fleet::PROGRAM;
 use crate::wait_for;
 
-/// Room for three copies of an unoptimised `icefield`, as during an upgrade, and for the application.
-const DISK_SIZE: &str = "1536M";
+/// The operating system of a [`Machine`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum System {
+    /// Debian 13 as it is rented, with systemd-resolved. `testing/debian-machine` lists its few packages.
+    Debian13,
+    /// The same of Debian 12, with a plain `resolv.conf`.
+    Debian12,
+    /// All programs of the host, read-only. It is for operators, clients and oracles, and would hide what a node lacks.
+    Workstation,
+}
 
-/// Shuts the file system down without flushing its journal; ext4 has the same ioctl as XFS. It is named by a file that only
-/// the disks of these machines have, so that no bug can hit the host's.
-const DROP_UNFLUSHED_WRITES: &str = "exec xfs_io -x -c shutdown /disposable-disk";
+impl System {
+    /// Returns the directory that `testing/debian-machine` has made.
+    fn directory(self) -> Option<PathBuf> {
+        let (release, tier) = match self {
+            Self::Debian13 => (13, "system"),
+            Self::Debian12 => (12, "platforms"),
+            Self::Workstation => return None,
+        };
+        let directory = PathBuf::from(format!("{}/../../target/tools/debian-{release}", env!("CARGO_MANIFEST_DIR")));
+        assert!(directory.join("installed").exists(), "there is no Debian {release}: run `testing/install {tier}`");
+        Some(directory)
+    }
+}
 
 /// A private network without a way out. Root on each of its machines can log in to the others by SSH.
 pub struct Network {
@@ -41,7 +60,7 @@ impl Network {
     pub fn new() -> Rc<Self> {
         require::root();
         require::programs(&["systemd-nspawn", "dbus-daemon", "sshd", "ssh", "ip", "mke2fs", "xfs_io", "nsenter"]);
-        require::programs(&["conntrack", "nft", "wg", "wireguard-go"]);
+        require::programs(&["conntrack", "nft"]);
         let network = Self { hosts: Hosts::new(0).unwrap().into(), directory: TempDir::new().unwrap() };
         stdout_of(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f"]).arg(network.ssh_key())).unwrap();
         Rc::new(network)
@@ -52,9 +71,10 @@ impl Network {
     }
 }
 
-/// A Debian machine with systemd, sshd and an ext4 disk, and with the host's `/usr`. Dropping it destroys it.
+/// A Debian machine with systemd, sshd and an ext4 disk of 6 GiB. Dropping it destroys it.
 pub struct Machine {
     name: String,
+    system: System,
     network: Rc<Network>,
     host: u16,
     /// Has the disk's image and the console's output.
@@ -63,34 +83,46 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates a machine with this host name, and boots it.
+    /// Creates a machine of Debian 13 with this host name, and boots it.
     pub fn new(network: &Rc<Network>, name: &str) -> Self {
-        Self::with_disk(network, name, DISK_SIZE)
+        Self::with_system(network, name, System::Debian13)
     }
 
-    /// Like [`Self::new`], with a disk of this size, such as `4G`.
-    pub fn with_disk(network: &Rc<Network>, name: &str, disk_size: &str) -> Self {
+    /// Like [`Self::new`], for a [`System::Workstation`].
+    pub fn workstation(network: &Rc<Network>, name: &str) -> Self {
+        Self::with_system(network, name, System::Workstation)
+    }
+
+    /// Like [`Self::new`], with any system.
+    pub fn with_system(network: &Rc<Network>, name: &str, system: System) -> Self {
         let host = network.hosts.borrow_mut().add().unwrap();
-        Self::on_host(network, name, host, disk_size)
+        Self::on_host(network, name, host, system)
     }
 
     /// Like [`Self::new`], behind a NAT router of its own that forwards only SSH. All such machines have the same address.
     pub fn behind_nat(network: &Rc<Network>, name: &str) -> Self {
         let host = network.hosts.borrow_mut().add_behind_nat().unwrap();
-        Self::on_host(network, name, host, DISK_SIZE)
+        Self::on_host(network, name, host, System::Debian13)
     }
 
-    fn on_host(network: &Rc<Network>, name: &str, host: u16, disk_size: &str) -> Self {
+    fn on_host(network: &Rc<Network>, name: &str, host: u16, system: System) -> Self {
         let mut machine = Self {
             name: name.to_owned(),
+            system,
             network: Rc::clone(network),
             host,
             directory: TempDir::new().unwrap(),
             container: None,
         };
-        let mut format = Command::new("sh");
-        format.args(["-ec", include_str!("format.sh"), "format.sh"]).arg(machine.disk());
-        stdout_of(format.args([disk_size, name]).arg(network.ssh_key())).unwrap();
+        let disk = machine.disk();
+        let created = match system.directory() {
+            Some(debian) => stdout_of(Command::new("cp").arg("--sparse=always").arg(debian.join("disk")).arg(&disk)),
+            None => stdout_of(Command::new("sh").args(["-ec", include_str!("workstation.sh"), "sh"]).arg(&disk)),
+        };
+        created.unwrap();
+        let mut personalize = Command::new("unshare");
+        personalize.args(["--mount", "sh", "-ec", include_str!("personalize.sh"), "sh"]);
+        stdout_of(personalize.arg(&disk).arg(name).arg(network.ssh_key())).unwrap();
         machine.power_on();
         machine
     }
@@ -139,6 +171,7 @@ impl Machine {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", "unshare", "--mount", "sh", "-ec", include_str!("boot.sh"), "boot.sh"]);
         command.arg(self.disk()).arg(&self.name).arg(self.network_namespace()).arg(&cgroup);
+        command.args(self.system.directory());
         command.process_group(0).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.set_plugged(true);
         let container = self.container.insert(Container { nspawn: command.spawn().unwrap(), cgroup });
@@ -153,7 +186,7 @@ impl Machine {
     pub fn power_off(&mut self) {
         // First, because the host's kernel would reset the machine's connections, and a dead machine sends nothing.
         self.set_plugged(false);
-        self.shell().run(DROP_UNFLUSHED_WRITES);
+        drop_unflushed_writes(self.shell()).unwrap();
         self.container = None;
     }
 
@@ -175,6 +208,29 @@ impl Machine {
     /// Starts an S3 server at the machine's address. Its data is not on the machine's disk.
     pub fn serve_s3(&self) -> S3Server {
         S3Server::start_in(self.network_namespace(), self.address())
+    }
+
+    /// Starts a registry on port 5000 of a workstation, with one image such as `library/busybox:1`.
+    pub fn serve_registry(&self, name: &str, image: &TestImage) {
+        const CONFIG: &str =
+            r#"{version: "0.1", storage: {filesystem: {rootdirectory: /root/data}}, http: {addr: ":5000"}}"#;
+        require::programs(&["docker-registry", "curl"]);
+        let (repository, tag) = name.split_once(':').expect("the image has no tag");
+        let registry = TestRegistry::start();
+        registry.push(repository, tag, image);
+        let shell = self.shell();
+        stdout_of(Command::new("cp").arg("-r").arg(registry.directory().join("data")).arg(shell.host_path("/root")))
+            .unwrap();
+        shell.run(&format!("echo '{CONFIG}' >registry.yml; systemd-run docker-registry serve /root/registry.yml"));
+        wait_for("the registry", || shell.try_run("curl --fail 127.0.0.1:5000/v2/"));
+    }
+
+    /// Lets the registry of [`Self::serve_registry`] at `address` take the place of Docker Hub for pushes to this machine.
+    pub fn use_registry(&self, address: impl Display) {
+        self.shell().run(&format!(
+            r"printf '[Service]\nEnvironment=ICEFIELD_REGISTRY_MIRROR=http://{address}:5000\n' |
+            install -D -m 644 /dev/stdin /etc/systemd/system/icefield-git.service.d/mirror.conf; sync -f ."
+        ));
     }
 
     /// Replaces the address by one that no machine has had.
@@ -202,10 +258,16 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         // Without this, unmounting would first write out all that is about to be deleted.
-        let _ = self.try_shell().map(|shell| shell.try_run(DROP_UNFLUSHED_WRITES));
+        let _ = self.try_shell().map(drop_unflushed_writes);
         self.container = None;
         self.network.hosts.borrow_mut().remove(self.host);
     }
+}
+
+/// Shuts the file system down without flushing its journal; ext4 has the same ioctl as XFS. It is named by a file that only
+/// the disks of these machines have, so that no bug can hit the host's.
+fn drop_unflushed_writes(shell: Shell) -> Result<String, String> {
+    stdout_of(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(shell.host_path("/disposable-disk")))
 }
 
 /// The mount point of a frozen file system. Dropping it thaws that.
@@ -254,6 +316,6 @@ fn cgroup_root() -> PathBuf {
 
 /// Returns the environment variables that shift the wall clock by `offset`, such as `+2m`, for [`Machine::copy_dynamic_program`].
 pub fn faketime(offset: &str) -> String {
-    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    let library = format!("/opt/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     format!("LD_PRELOAD={library} FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
 }

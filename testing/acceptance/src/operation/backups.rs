@@ -49,7 +49,7 @@ pub(super) fn restore_database(scenario: &mut Scenario, victim: Victim<'_>) -> E
     let operator = scenario.fleet.operator();
     let output = operator.run(RESTORE);
     assert!(output.contains(" ago"), "the age of the data is missing: {output}");
-    let amcheck = "/usr/lib/postgresql/*/bin/pg_amcheck --all --install-missing --heapallindexed";
+    let amcheck = "/opt/run pg_amcheck --all --install-missing --heapallindexed";
     wait_for("pg_amcheck", || operator.try_run(&format!("icefield exec shop/reports -- {amcheck}")));
 
     // If the stale copy got any traffic, the writes that it acknowledged would be missing afterwards.

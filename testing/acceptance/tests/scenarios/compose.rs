@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
-use icefield_acceptance::{Machine, Network, wait_for};
+use icefield_acceptance::{Machine, Network, System, wait_for};
 use icefield_lab::require;
 
 /// The names of the scripts in `compose/runners`.
@@ -92,8 +92,9 @@ fn replay(project: &str, images: &str, runner: &str) {
     require::programs(&["/usr/lib/podman/aardvark-dns", "/usr/lib/podman/netavark", "iptables", "slirp4netns"]);
     let fixtures = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("not run by Cargo")).join("compose");
     let network = Network::new();
-    let [machine, neighbor] = ["node", "neighbor"].map(|name| {
-        let machine = Machine::new(&network, name);
+    let system = if runner == "installed" { System::Debian13 } else { System::Workstation };
+    let [machine, neighbor] = [("node", system), ("neighbor", System::Workstation)].map(|(name, system)| {
+        let machine = Machine::with_system(&network, name, system);
         let home = machine.shell().host_path("/root");
         assert!(Command::new("cp").arg("-r").arg(&fixtures).arg(home).status().unwrap().success());
         machine
@@ -107,7 +108,7 @@ fn replay(project: &str, images: &str, runner: &str) {
     let addresses = format!("NODE={} NEIGHBOR={}", machine.address(), neighbor.address());
     let prelude = format!("{addresses}; cd compose/{project}; . ../runners/common.sh; . ../runners/{runner}.sh");
     let session = Session { machine, prelude };
-    session.run("use_registry; set_up").unwrap_or_else(|error| panic!("{error}"));
+    session.run("set_up").unwrap_or_else(|error| panic!("{error}"));
     let transcript = fs::read_to_string(fixtures.join(project).join("transcript.txt")).unwrap();
     for step in parse_transcript(&transcript).iter().filter(|step| step.runners.contains(&runner)) {
         if step.is_repeated {

@@ -2,7 +2,6 @@
 
 mod platforms {
     use icefield_acceptance::{Machine, Network, Shell, faketime, wait_for};
-    use icefield_lab::require;
 
     /// `web` passes its health check, but responds to every POST with 501. The job never ends.
     const FILE: &str = r#"
@@ -17,8 +16,9 @@ job("report", run = exec(["sleep", "3600"]), schedule = cron("* * * * *"))
 
     /// Sets the secret `site` to a certificate for 90 days, of which `age` have passed.
     fn set_certificate(shell: Shell, age: u32) {
+        let earlier = faketime(&format!("-{age}d"));
         shell.run(&format!(
-            "faketime -f -{age}d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 90 -subj /CN=shop.test \\
+            "{earlier} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 90 -subj /CN=shop.test \\
                 -addext subjectAltName=DNS:shop.test -keyout key.pem -out certificate.pem
             cat certificate.pem key.pem | icefield secret set site"
         ));
@@ -36,7 +36,6 @@ job("report", run = exec(["sleep", "3600"]), schedule = cron("* * * * *"))
 
     #[test]
     fn conditions_follow_the_network_clocks_certificates_jobs_errors_and_keys() {
-        require::programs(&["curl", "faketime", "nft", "openssl"]);
         let network = Network::new();
         let machines = ["one", "two"].map(|name| Machine::new(&network, name));
         let [one, two] = machines.each_ref().map(Machine::shell);

@@ -11,9 +11,6 @@ use icefield_lab::{S3Server, TestImage, require};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Room for several copies of the image.
-const DISK_SIZE: &str = "6G";
-
 const PRELUDE: &str = r#"
 load("@icefield/postgres.star", "postgres")
 load("@icefield/s3.star", "s3_store")
@@ -24,7 +21,7 @@ image = archive("image.tar")
 small = {"wal_keep_size": "64MB"}
 def client(stores, env):
     names = [store.name for store in stores]
-    service("client", run = exec(["python3", "$FILE_WRITER"]), files = [file("writer", content = text_file("writer.py"))],
+    service("client", run = exec(["/opt/run", "python3", "$FILE_WRITER"]), files = [file("writer", content = text_file("writer.py"))],
         env = env, uses = names, after = names, volumes = {"data": volume()}, require = {"node": "main"},
         update = rolling(healthy_for = "1s"))
 "#;
@@ -38,16 +35,16 @@ struct LibraryCluster {
 impl LibraryCluster {
     /// Installs the machines, and builds an image with these parts of `image.sh`.
     fn install(nodes: &[&str], parts: &[&str]) -> Self {
-        require::programs(&["podman", "psql", "restic", "curl", "/usr/lib/python3/dist-packages/psycopg2/__init__.py"]);
+        require::programs(&["pg_ctlcluster", "/usr/lib/python3/dist-packages/psycopg2/__init__.py"]);
         let network = Network::new();
-        let mut cluster = Self { main: Machine::with_disk(&network, "main", DISK_SIZE), nodes: BTreeMap::new() };
+        let mut cluster = Self { main: Machine::new(&network, "main"), nodes: BTreeMap::new() };
         let operator = cluster.operator();
         cluster.main.copy_program();
         build_image(parts).write_archive(&operator.host_path("/root/image.tar"));
         fs::write(operator.host_path("/root/writer.py"), include_str!("../../library/writer.py")).unwrap();
         operator.run("icefield install --new-cluster --yes");
         for name in nodes {
-            let machine = Machine::with_disk(&network, name, DISK_SIZE);
+            let machine = Machine::new(&network, name);
             operator.run(&format!("icefield install --on ssh://root@{} --yes", machine.address()));
             cluster.nodes.insert((*name).to_owned(), machine);
         }
@@ -105,8 +102,7 @@ impl LibraryCluster {
     /// Asserts that the client's database has the `expected` writes, and returns all that it has.
     #[track_caller]
     fn assert_stored(&self, expected: &BTreeSet<u128>) -> BTreeSet<u128> {
-        let stored =
-            numbers(&self.exec("client", r#"/usr/lib/postgresql/*/bin/psql "$DATABASE_URL" -Atc "TABLE writes""#));
+        let stored = numbers(&self.exec("client", r#"/opt/run psql "$DATABASE_URL" -Atc "TABLE writes""#));
         let lost: Vec<_> = expected.difference(&stored).collect();
         assert!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
         stored
@@ -220,7 +216,6 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
     #[test]
     fn a_team_pushes_postgres_and_restores_it_into_a_branch() {
         const FLEET: &str = "node('main')\nnamespace('shop', replicas = 4, memory = '2GiB')\n";
-        require::programs(&["git", "bwrap", "slirp4netns"]);
         let cluster = LibraryCluster::install(&[], &["postgres"]);
         let s3 = cluster.main.serve_s3();
         let shell = cluster.operator();
@@ -231,7 +226,7 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
         };
         let push = |refspec: &str| shell.try_run(&format!("git -C shop push ssh://git@{address}:7722/shop {refspec}"));
         let sql = |namespace: &str, query: &str| {
-            let psql = format!(r#"/usr/lib/postgresql/*/bin/psql "$DATABASE_URL" -Atc "{query}""#);
+            let psql = format!(r#"/opt/run psql "$DATABASE_URL" -Atc "{query}""#);
             cluster.exec(&format!("{namespace}/client/0"), &psql)
         };
 
@@ -303,7 +298,7 @@ gateway("public", routes = [route("/*", to = "client"), route("6432/tcp", to = "
             });
             operator.run(command)
         };
-        let psql = format!("/usr/lib/postgresql/*/bin/psql postgresql://app:sesame@{address}:6432/app -qAt");
+        let psql = format!("/opt/run psql postgresql://app:sesame@{address}:6432/app -qAt");
 
         // The silent session outlasts the idle timeout.
         run_while_asleep(&format!("{psql} -c 'SELECT pg_sleep(15); INSERT INTO orders VALUES (42)'"));
@@ -341,10 +336,7 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         assert_eq!(cluster.exec("client", "curl -so /dev/null -w %{http_code} $AWS_ENDPOINT_URL_S3/data/key"), "403");
         let grpc = "curl -s --http2-prior-knowledge $FILES_HOST:18333 || echo refused";
         assert_eq!(cluster.exec("client", grpc), "refused\n");
-        cluster.exec(
-            "client",
-            "/usr/lib/postgresql/*/bin/psql postgresql://app:wrong@$DB_HOST 2>&1 | grep authentication.failed",
-        );
+        cluster.exec("client", "/opt/run psql postgresql://app:wrong@$DB_HOST 2>&1 | grep authentication.failed");
 
         cluster.operator().run("for name in db cache files; do icefield backup create $name/0; done");
         let later = write("later").pop_last().unwrap();

@@ -2,6 +2,7 @@
 
 mod compose;
 mod conditions;
+mod debian;
 mod floating_ip;
 mod library;
 mod network;
@@ -11,7 +12,6 @@ mod tutorial;
 mod vps;
 
 use icefield_acceptance::{Machine, Network, Operation, Scenario, Target, wait_for};
-use icefield_lab::require;
 
 fn run(operations: impl IntoIterator<Item = Operation>) {
     let mut scenario = Scenario::start();
@@ -37,25 +37,6 @@ fn a_power_cut_loses_what_was_not_flushed() {
         assert_eq!(machine.shell().run("cat flushed"), "data\n");
         machine.shell().try_run("! grep data cached")
     });
-}
-
-#[test]
-fn containers_run_inside_a_machine() {
-    require::programs(&["podman", "/bin/busybox"]);
-    let machine = Machine::new(&Network::new(), "one");
-    let shell = machine.shell();
-    shell.run("tar -C /bin -c busybox | podman import - busybox");
-    let links = shell.run("systemd-run --pipe podman run --rm busybox /busybox ip link");
-    assert!(links.contains("eth0"), "{links}");
-
-    shell.run(
-        "mkdir -p guest/usr guest/etc
-        cp /etc/os-release /etc/machine-id /etc/passwd /etc/group guest/etc
-        cp -P /bin /sbin /lib /lib64 guest
-        systemd-run --unit guest --property Delegate=yes systemd-nspawn --boot --directory /root/guest --bind-ro /usr \\
-            --private-users=131072 --private-users-ownership=chown --private-network --register=no --keep-unit",
-    );
-    wait_for("systemd in a user namespace", || shell.try_run("journalctl --unit guest | grep 'Reached.*Multi-User'"));
 }
 
 mod platforms {

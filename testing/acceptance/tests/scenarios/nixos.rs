@@ -5,7 +5,7 @@ use icefield_acceptance::{Machine, Network, wait_for};
 #[test]
 fn a_nixos_host_is_installed_over_ssh_and_survives_a_reboot() {
     let network = Network::new();
-    let laptop = Machine::new(&network, "laptop");
+    let laptop = Machine::workstation(&network, "laptop");
     let mut host = Machine::new(&network, "host");
     laptop.copy_program();
     host.shell()

@@ -2,10 +2,9 @@
 
 mod platforms {
     use std::fs;
-    use std::process::Command;
 
-    use icefield_acceptance::{Machine, Network, Shell, wait_for};
-    use icefield_lab::{Pebble, TestRegistry, require};
+    use icefield_acceptance::{Machine, Network, System, wait_for};
+    use icefield_lab::{Pebble, require};
 
     use crate::library::build_image;
 
@@ -31,12 +30,12 @@ mod platforms {
     impl Tutorial {
         /// Creates what the page assumes: an empty machine, DNS records, and two people who each have a repository.
         fn prepare() -> Self {
-            require::programs(&["git", "bwrap", "slirp4netns", "podman", "restic", "curl", "psql", "docker-registry"]);
-            require::program("/usr/lib/python3/dist-packages/psycopg2/__init__.py");
+            require::programs(&["git", "curl", "pg_ctlcluster"]);
             let network = Network::new();
             let [vps, operator, bob] =
                 [("vps", VPS), ("laptop", "203.0.113.2"), ("bob", BOB)].map(|(name, address)| {
-                    let machine = Machine::with_disk(&network, name, "6G");
+                    let system = if address == VPS { System::Debian13 } else { System::Workstation };
+                    let machine = Machine::with_system(&network, name, system);
                     machine.shell().run(&format!("ip address flush dev eth0; ip address add {address}/24 dev eth0"));
                     machine
                 });
@@ -49,8 +48,8 @@ mod platforms {
                 ));
                 fs::write(shell.host_path("/etc/ssl/certs/ca-certificates.crt"), fs::read(root).unwrap()).unwrap();
             }
-            serve_postgres_image(bob.shell());
-            vps.shell().run(&format!("systemctl set-environment ICEFIELD_REGISTRY_MIRROR=http://{BOB}:5000"));
+            bob.serve_registry("library/postgres:17-bookworm", &build_image(&["postgres"]));
+            vps.use_registry(BOB);
 
             operator.copy_program();
             for shell in [operator.shell(), bob.shell()] {
@@ -157,19 +156,6 @@ mod platforms {
                 }
             }
         }
-    }
-
-    /// Starts a registry on port 5000 that has the default image of `postgres()`.
-    fn serve_postgres_image(shell: Shell) {
-        const CONFIG: &str =
-            r#"{version: "0.1", storage: {filesystem: {rootdirectory: /root/data}}, http: {addr: ":5000"}}"#;
-        let registry = TestRegistry::start();
-        registry.push("library/postgres", "17-bookworm", &build_image(&["postgres"]));
-        let copied =
-            Command::new("cp").arg("-r").arg(registry.directory().join("data")).arg(shell.host_path("/root")).status();
-        assert!(copied.unwrap().success());
-        shell.run(&format!("echo '{CONFIG}' >registry.yml; systemd-run docker-registry serve /root/registry.yml"));
-        wait_for("the registry", || shell.try_run("curl --fail 127.0.0.1:5000/v2/"));
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use icefield_acceptance::{Machine, Network, Shell, wait_for};
-use icefield_lab::require;
 
 const VPS: &str = "203.0.113.1";
 
@@ -37,7 +36,6 @@ fn public_machine(network: &Rc<Network>, name: &str, address: &str) -> Machine {
 }
 
 fn install_vps(network: &Rc<Network>) -> Machine {
-    require::programs(&["nft", "curl", "/bin/busybox"]);
     let vps = public_machine(network, "vps", VPS);
     vps.copy_program();
     vps.shell().run("icefield install --new-cluster --git --yes");
@@ -64,11 +62,12 @@ fn only_the_gateway_and_public_ports_are_open_to_the_outside() {
     let report = vps.shell().run("icefield cluster security check");
     assert!(["pass  2.7", "pass  2.8"].iter().all(|item| report.contains(item)), "{report}");
 
-    // The machine's own firewall is reloaded, and its DHCP lease renewed.
+    // The machine's own firewall is reloaded, and a DHCP client takes over from systemd-resolved.
     vps.shell().run("systemctl stop icefield-agent; nft flush table inet icefield");
     let report = vps.shell().try_run("icefield cluster security check").unwrap_err();
     assert!(report.contains("has no rules"), "{report}");
-    vps.shell().run("nft flush ruleset; : > /etc/resolv.conf");
+    vps.shell()
+        .run("nft flush ruleset; systemctl mask --now systemd-resolved; rm /etc/resolv.conf; : > /etc/resolv.conf");
     let report = vps.shell().try_run("icefield cluster security check").unwrap_err();
     assert!(report.contains("there is no nftables table") && report.contains("0.0.0.0:5432"), "{report}");
     vps.shell().run("systemctl start icefield-agent");
@@ -78,7 +77,8 @@ fn only_the_gateway_and_public_ports_are_open_to_the_outside() {
     // The other name servers change.
     vps.shell().run(&format!("systemd-run python3 -c '{NAME_SERVER}'; echo nameserver 127.0.0.9 > /etc/resolv.conf"));
     wait_for("other names", || {
-        vps.shell().try_run("grep 127.0.0.77 /etc/resolv.conf; busybox nslookup -type=a example.org 127.0.0.77")
+        vps.shell()
+            .try_run("grep 127.0.0.77 /etc/resolv.conf; /opt/run busybox nslookup -type=a example.org 127.0.0.77")
     });
 
     // A service that declares the port of sshd must not lock the operator out, even if it comes while sshd is down.
@@ -101,7 +101,6 @@ mod platforms {
 
     /// Installs a machine while its clock is off by `offset`, and then restarts it with the correct time.
     fn install_with_wrong_clock(offset: &str) -> Machine {
-        require::programs(&["faketime", "nft", "curl"]);
         let vps = public_machine(&Network::new(), "vps", VPS);
         let shell = vps.shell();
         let wrong = faketime(offset);

@@ -152,7 +152,7 @@ pub(crate) fn measure_start(common: &Common, arguments: &StartArguments) -> Resu
 
 /// Installs a cluster that runs the [`CONTAINERS`], and gives their network namespaces names.
 fn install(network: &Rc<Network>, icefield: &Path) -> Result<[TestMachine; 2], Failure> {
-    let machines = ["n0", "n1"].map(|name| TestMachine::new(network, name));
+    let machines = ["n0", "n1"].map(|name| TestMachine::workstation(network, name));
     machines[0].copy_program_from(icefield);
     let operator = machines[0].shell();
     TestImage::busybox().program("getent").write_archive(&operator.host_path("/root/image.tar"));
@@ -165,7 +165,7 @@ fn install(network: &Rc<Network>, icefield: &Path) -> Result<[TestMachine; 2], F
     let file = format!("cluster('network', lease = '30s')\nnode('n0')\nnode('n1')\n{}", services.concat());
     fs::write(operator.host_path("/root/icefield.star"), file)?;
     operator.try_run(&format!(
-        "icefield install --new-cluster --yes; icefield install --on ssh://root@{} --yes; icefield apply --yes",
+        "icefield install --new-cluster --no-packages --yes; icefield install --on ssh://root@{} --no-packages --yes; icefield apply --yes",
         machines[1].address()
     ))?;
     for (name, machine) in CONTAINERS {
@@ -186,7 +186,7 @@ fn manual_address(index: usize) -> Ipv4Addr {
 
 /// Gives two machines a bridge each and a tunnel between them, without any firewall or connection tracking.
 fn configure_by_hand(network: &Rc<Network>) -> Result<[TestMachine; 2], Failure> {
-    let machines = ["m0", "m1"].map(|name| TestMachine::new(network, name));
+    let machines = ["m0", "m1"].map(|name| TestMachine::workstation(network, name));
     for machine in &machines {
         machine.shell().try_run("wg genkey > key")?;
     }

@@ -116,7 +116,7 @@ impl Cluster {
 
     /// Like [`Self::install`], on machines that have run `script`.
     fn install_after(others: &[&'static str], script: &str) -> Self {
-        require::programs(&["curl", "podman", "/bin/busybox"]);
+        require::programs(&["socat", "getent", "/bin/busybox"]);
         let network = Network::new();
         let one = Machine::new(&network, "one");
         let operator = one.shell();
@@ -168,14 +168,13 @@ impl Cluster {
 
     /// Boots a machine that is no node, and that routes the cluster's range at `node`.
     fn outsider(&self, node: &str) -> Machine {
-        let outsider = Machine::new(&self.network, "outsider");
+        let outsider = Machine::workstation(&self.network, "outsider");
         outsider.shell().run(&format!("ip route add 10.64.0.0/12 via {}", self.machines[node].address()));
         outsider
     }
 
     /// Returns true if what `client` sends to the container `server` can be read on the cable of `one`.
     fn is_cleartext(&self, client: &Origin, server: &str) -> bool {
-        require::program("tcpdump");
         let one = self.shell("one");
         one.run("systemd-run --unit capture tcpdump -Z root -i eth0 --immediate-mode -U -w /root/packets");
         // Datagrams in the clear show that the capture covers the time between them.

@@ -1,7 +1,6 @@
 //! Addresses, names, published ports, and the paths between nodes.
 
 use icefield_acceptance::{Machine, wait_for};
-use icefield_lab::require;
 
 use super::{Cluster, Origin, echo, tcp, transfer, udp};
 
@@ -127,16 +126,18 @@ gateway("public", routes = [route("/*", to = "web")])"#
 
     #[test]
     fn large_transfers_pass_an_underlay_with_a_small_mtu_that_drops_fragments() {
-        let underlay = "ip link set eth0 mtu 1300
-            nft 'table ip path { chain in { type filter hook prerouting priority -450; iif eth0 ip frag-off & 0x3fff != 0 drop; }; }'";
-        let cluster = Cluster::install_after(&["two"], underlay);
+        let cluster = Cluster::install_after(&["two"], "ip link set eth0 mtu 1300");
+        for node in ["one", "two"] {
+            cluster.shell(node).run(
+                "nft 'table ip path { chain in { type filter hook prerouting priority -450; iif eth0 ip frag-off & 0x3fff != 0 drop; }; }'",
+            );
+        }
         cluster.apply(PAIR);
         cluster.replica("client").wait_for(&transfer("db"), "4000000");
     }
 
     #[test]
     fn traffic_passes_hosts_that_drop_forwarded_packets_and_filter_by_reverse_path() {
-        require::program("iptables");
         // Docker sets this policy, and some cloud images end a chain with such a rule.
         let host = "iptables -P FORWARD DROP; iptables -A INPUT -i eth0 -j ACCEPT; iptables -A INPUT -i lo -j ACCEPT
             iptables -A INPUT -j REJECT; sysctl net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.default.rp_filter=1";
