@@ -36,12 +36,21 @@ mkdir -p /run/icefield /run/systemd/system/service.d /run/systemd/system.conf.d 
 printf '%s\n' '[Service]' "PassEnvironment=$*" >/run/systemd/system/service.d/icefield.conf
 printf '%s\n' '[Manager]' ShowStatus=no LogColor=no >/run/systemd/system.conf.d/icefield.conf
 printf '%s\n' '[Journal]' ForwardToConsole=yes Storage=volatile RuntimeMaxUse=16M >/run/systemd/journald.conf.d/icefield.conf
+# NixOS allows ping to more groups than the user namespace has, which would fail systemd-sysctl.
+mkdir -p /run/sysctl.d
+echo '-net.ipv4.ping_group_range = 0 65535' >/run/sysctl.d/99-icefield.conf
 # The console is the replica's log, and the kernel's file systems are the node's.
 for unit in console-getty.service dev-hugepages.mount sys-fs-fuse-connections.mount sys-kernel-config.mount \
   sys-kernel-debug.mount sys-kernel-tracing.mount systemd-journald-audit.socket; do
   mkdir "/run/systemd/system/$unit.d"
   printf '%s\n' '[Unit]' 'ConditionVirtualization=!container' >"/run/systemd/system/$unit.d/icefield.conf"
 done
+# Otherwise a shutdown unmounts each path of the closure with a process of its own.
+rest=${store#/} prefix=
+while [ "$rest" != "${rest#*-}" ]; do prefix="$prefix${rest%%-*}\\x2d" rest=${rest#*-}; done
+directory=/run/systemd/system/$(printf %s "$prefix$rest/" | tr / -).mount.d
+mkdir "$directory"
+printf '%s\n' '[Unit]' DefaultDependencies=no >"$directory/icefield.conf"
 
 cat >/run/icefield/check-units <<'END'
 #!/bin/sh
@@ -75,9 +84,14 @@ crash_loops() {
   done
 }
 
-failed=$(units --state=failed; invalid_units; crashed_units; crash_loops)
-[ -z "$failed" ] || { echo failed units: $failed >&2; exit 1; }
-[ "$state" = running ] || { echo "systemd is ${state:-not running}" >&2; exit 1; }
+case $state in running | degraded) ;; *) echo "systemd is ${state:-not running}" >&2; exit 1 ;; esac
+
+# The agent reads only a short line.
+first() { set -- $("$1" | sort -u | head -n 3); echo "$*"; }
+failed() { units --state=failed; invalid_units; }
+restarting() { crashed_units; crash_loops; }
+report="failed=$(first failed);restarting=$(first restarting)"
+[ "$report" = 'failed=;restarting=' ] || { echo "$report" >&2; exit 1; }
 END
 chmod +x /run/icefield/check-units
 

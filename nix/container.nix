@@ -5,6 +5,18 @@
   pkgs,
   ...
 }:
+let
+  # systemd enforces these with BPF programs, which a user namespace cannot load.
+  needBpf = [ "IPAddressDeny" "RestrictFileSystems" "RestrictNetworkInterfaces" "SocketBindDeny" ];
+  unenforced = lib.concatLists (
+    lib.mapAttrsToList (
+      name: service:
+      map (setting: "${setting}= of ${name}.service") (
+        lib.filter (setting: service.enable && !lib.elem (service.serviceConfig.${setting} or "") [ "" [ ] ]) needBpf
+      )
+    ) (lib.filterAttrs (_: service: !lib.elem (service.serviceConfig.PrivateNetwork or false) [ true "yes" "true" ]) config.systemd.services)
+  );
+in
 {
   imports = [ ./state-version.nix ];
 
@@ -26,6 +38,8 @@
   networking.useHostResolvConf = false;
   networking.resolvconf.enable = false;
   networking.firewall.enable = lib.mkForce false;
+
+  warnings = lib.optional (unenforced != [ ]) "A container does not enforce ${lib.concatStringsSep ", " unenforced}. PrivateNetwork= works, allow() restricts its callers, and a microvm() enforces all.";
 
   # Nobody logs in.
   users.allowNoPasswordLogin = true;

@@ -115,6 +115,8 @@ impl TestEnvironment {
             .env("NO_COLOR", "1")
             // This machine's own chrony would change what events and logs show.
             .env("ICEFIELD_CHRONY", "127.0.0.1:9")
+            // Each agent would start a container, and a virtual machine.
+            .env("ICEFIELD_NO_DRIVER_CHECKS", "true")
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .current_dir(self.directory.path());

@@ -347,6 +347,25 @@ fn dockerfile_containers_discover_each_other_and_rebuild_on_change() {
 }
 
 #[test]
+fn an_image_is_planned_only_for_nodes_of_its_architecture() {
+    require::programs(&["/bin/busybox"]);
+    let node = Node::new(50);
+    let environment = &node.cluster.environment;
+    TestImage::busybox().write_archive(&environment.path("image.tar"));
+    let plan = |more: &str| {
+        node.declare(&format!(
+            "node(\"arm\", cpu = 8, memory = \"8GiB\", system = \"aarch64-linux\")\n\
+             service(\"web\", run = container(archive(\"image.tar\"), [\"true\"]), {more})\n"
+        ));
+        environment.run(["plan"])
+    };
+    let spread = plan("replicas = 2");
+    assert_eq!(spread.stdout.matches("place on n50").count(), 2, "{spread:#?}");
+    let refused = plan("require = {\"node\": \"arm\"}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("platform: aarch64-linux"), "{refused:#?}");
+}
+
+#[test]
 fn a_machine_without_podman_says_what_to_install() {
     let mut environment = TestEnvironment::new();
     environment.set("PATH", "/nowhere");

@@ -157,6 +157,7 @@ impl Agent {
             cache: None,
             capacity: Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None },
             drivers: vec!["exec".parse().expect("a name")],
+            info: Default::default(),
             generation: machine.number(),
             replicas: machine.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
             endpoints: BTreeMap::new(),

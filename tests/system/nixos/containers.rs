@@ -40,7 +40,7 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
+    fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_raises_a_condition() {
         require::programs(&["nginx", "pg_ctlcluster"]);
         let node = node(39);
         node.declare(SHOP);
@@ -64,6 +64,11 @@ mod platforms {
         assert_eq!(node.shell("shop", overwrite), "refused\n");
 
         node.healthy("scratch");
+        let links = node.shell(
+            "scratch",
+            "systemd-run --wait -p PrivateNetwork=yes sh -c 'cat /proc/net/dev >/run/links'; cat /run/links",
+        );
+        assert!(links.contains("lo:") && !links.contains("eth0"), "{links}");
         // On the node, the paths of these cgroups exceed PATH_MAX.
         node.shell("scratch", "cd /sys/fs/cgroup; name=$(printf %02020d 1); mkdir $name $name/$name");
         node.shell("scratch", "touch /var/mark");
@@ -74,6 +79,10 @@ mod platforms {
         assert_has(
             &node.ok(&["logs", "shop", "--tail", "5000"]),
             &["received fast shutdown request", "database system is shut down"],
+        );
+        assert!(
+            !node.ok(&["logs", "shop", "--tail", "5000"]).contains("Unmounting"),
+            "store paths were unmounted one by one"
         );
         node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
 
@@ -87,7 +96,9 @@ mod platforms {
             "echo ExecStart=a/b >/run/systemd/system/bad.service; systemd-run -p Wants=bad.service sleep 1000";
         node.shell("scratch", invalid);
         node.says("shop", "port http: ");
-        node.says("scratch", "failed units: bad.service loop.service");
+        let units = "scratch/0 has failed units: bad.service; restarting units: loop.service";
+        wait_for("the condition", || node.ok(&["status"]).contains(units));
+        node.healthy("scratch");
         node.shell("shop", "systemctl start nginx");
         node.healthy("shop");
 

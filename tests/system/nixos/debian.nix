@@ -25,6 +25,7 @@ let
     ln -s /usr /run/current-system/sw
     ${toString (map install (builtins.attrNames etc))}
     touch /etc/machine-id
+    mkdir -p /etc/sysctl.d; echo 'net.ipv4.ping_group_range=0 2147483647' >/etc/sysctl.d/60-nixos.conf
     # Like logrotate, whose check is a unit of every NixOS.
     [ "$(stat -c %u "$0")" = 0 ] || { echo "$0 has the wrong owner" >/dev/console; exit 1; }
     exec /lib/systemd/systemd

@@ -190,6 +190,7 @@ impl SnapshotContext<'_> {
                     rules: self.rules(pod, is_free(pod)),
                     one_per_node: false,
                     driver: None,
+                    systems: None,
                     privileges: Vec::new(),
                     priority: pod.priority,
                     namespace: None,

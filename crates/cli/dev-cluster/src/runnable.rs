@@ -7,6 +7,11 @@ use icefield_spec::{Run, Spec, Unit};
 /// Nothing would be left, or the others need them.
 pub fn skip_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String>, CommandError> {
     let mut lines = skip_without_runtime(spec, drivers)?;
+    // A fleet of ARM servers must run on an x86 laptop, and the other way round. A mixed one shows where its replicas may go.
+    let own = format!("{}-linux", std::env::consts::ARCH);
+    if spec.machines().all(|machine| machine.system != own) {
+        spec.machines_mut().for_each(|machine| machine.system.clone_from(&own));
+    }
     // The file's targets hold the backups of production, and test data must not get there.
     if spec.has_backups() {
         spec.backup = None;

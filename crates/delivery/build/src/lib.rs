@@ -12,4 +12,6 @@ pub mod symlinks;
 mod volume_key;
 
 pub use images::remove_image_volumes;
-pub use pipeline::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments};
+pub use pipeline::{
+    BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments, reported_systems,
+};

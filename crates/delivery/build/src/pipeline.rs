@@ -1,17 +1,19 @@
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
+use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_command::client::Connector;
+use icefield_command::client::{Connector, NO_WAIT};
 use icefield_command::environment::{nix_path, own_binary, user_state_dir, variable};
 use icefield_nix::{
     Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, is_needed,
     substitute_outputs, targets,
 };
-use icefield_spec::{Millis, Spec};
+use icefield_spec::{Machine, Millis, Name, Spec};
 
 use crate::images::ImageSources;
 use crate::packages::binds::{self, LiveBinds};
@@ -46,6 +48,8 @@ pub struct BuildOptions {
     pub cluster: Option<Arc<dyn Connector>>,
     /// Registry credentials fetched in advance, for a build that cannot reach the cluster.
     pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+    /// The system types that nodes have reported, where those are not the default; see [`reported_systems`].
+    pub systems: BTreeMap<Name, String>,
     /// The NixOS options that a flake's virtual machine may not set.
     pub reserved: Vec<String>,
     /// Files that Nix expressions must not be able to read, such as the user's login.
@@ -65,6 +69,13 @@ pub fn nix_arguments(nix: &NixConfig) -> Vec<OsString> {
         arguments.extend(["--nix-store".into(), store.into()]);
     }
     arguments
+}
+
+/// Returns the system types that the nodes of a cluster have reported, where those are not the default.
+pub async fn reported_systems(client: &Client) -> Result<BTreeMap<Name, String>, CommandError> {
+    let nodes = client.status(None, NO_WAIT).await?.nodes.into_iter();
+    let others = nodes.filter(|node| !["", Machine::DEFAULT_SYSTEM].contains(&node.info.system.as_str()));
+    Ok(others.map(|node| (node.name, node.info.system.into())).collect())
 }
 
 /// The part of a spec to build, and its source directory.
@@ -146,6 +157,7 @@ impl BuildOptions {
             registry_mirror: None,
             cluster: None,
             logins: Vec::new(),
+            systems: BTreeMap::new(),
             reserved: Vec::new(),
             private_files: Vec::new(),
             sandboxed: false,
@@ -201,6 +213,20 @@ impl BuildOptions {
 
     /// Packs the files and builds the programs that `spec` needs, and writes their store paths into it. If there is nothing to build, Nix need not be installed.
     pub fn build(
+        &self,
+        spec: &mut Spec,
+        scope: &Scope<'_>,
+        listener: &dyn BuildListener,
+    ) -> Result<BuildOutput, BuildFailure> {
+        // The spec stays as it was declared, or it would pin a node to the architecture that it has today.
+        let declared: Vec<String> = spec.machines().map(|machine| machine.system.clone()).collect();
+        spec.assume_systems(&self.systems);
+        let built = self.build_for_declared_systems(spec, scope, listener);
+        spec.machines_mut().zip(declared).for_each(|(machine, system)| machine.system = system);
+        built
+    }
+
+    fn build_for_declared_systems(
         &self,
         spec: &mut Spec,
         scope: &Scope<'_>,

@@ -83,15 +83,16 @@ pub struct Targets {
 
 /// True if anything of `spec` must be built, so that Nix is needed.
 pub fn is_needed(spec: &Spec, bases: bool) -> bool {
-    let systems = systems(machines(spec));
-    let lacks = |unit: &Unit| missing(unit, &systems).next().is_some();
-    bases && machines(spec).filter_map(|machine| spec.bases.get(machine.base.as_ref()?)).any(Base::needs_build)
-        || spec.services.values().any(|service| lacks(&service.unit))
-        || spec.jobs.values().any(|job| lacks(&job.unit))
+    let systems = spec.systems();
+    let lacks =
+        |unit: &Unit, rules| unit.run.closures().is_some() && missing(unit, &systems.of(rules)).next().is_some();
+    bases && spec.machines().filter_map(|machine| spec.bases.get(machine.base.as_ref()?)).any(Base::needs_build)
+        || spec.services.values().any(|service| lacks(&service.unit, &service.rules))
+        || spec.jobs.values().any(|job| lacks(&job.unit, &job.rules))
 }
 
 /// Returns the targets of `spec`: each base, and each service and job that has not been built yet, for every system
-/// type of the nodes.
+/// type of the nodes that may run it.
 ///
 /// # Errors
 /// Fails if a remote flake cannot be found, or if something cannot be written as a Nix expression.
@@ -100,12 +101,12 @@ pub fn targets(spec: &Spec, scope: &Scope, nix: &Nix) -> Result<Targets, NixErro
         for (name, base) in spec.bases.iter().filter(|(_, base)| scope.bases && base.needs_build()) {
             collector.base(spec, name, base)?;
         }
-        let systems = systems(machines(spec));
+        let systems = spec.systems();
         for (name, service) in &spec.services {
-            collector.unit(Kind::Service, name, &service.unit, &systems)?;
+            collector.unit(Kind::Service, name, &service.unit, &systems.of(&service.rules))?;
         }
         for (name, job) in &spec.jobs {
-            collector.unit(Kind::Job, name, &job.unit, &systems)?;
+            collector.unit(Kind::Job, name, &job.unit, &systems.of(&job.rules))?;
         }
         Ok(())
     })
@@ -207,7 +208,7 @@ impl Collector<'_, '_> {
     }
 
     fn base(&mut self, spec: &Spec, name: &Name, base: &Base) -> Result<(), NixError> {
-        let systems = Vec::from_iter(systems(machines(spec).filter(|machine| machine.base.as_ref() == Some(name))));
+        let systems = Vec::from_iter(systems(spec.machines().filter(|machine| machine.base.as_ref() == Some(name))));
         let system = match &*systems {
             [] => return Ok(()),
             [system] => system,
@@ -320,10 +321,6 @@ impl Collector<'_, '_> {
 fn missing<'a>(unit: &'a Unit, systems: &'a BTreeSet<String>) -> impl Iterator<Item = &'a String> {
     let closures = unit.run.closures();
     systems.iter().filter(move |system| closures.is_some_and(|closures| !closures.contains_key(*system)))
-}
-
-fn machines(spec: &Spec) -> impl Iterator<Item = &Machine> {
-    spec.nodes.values().map(|node| &node.machine).chain(spec.pools.values().map(|pool| &pool.machine))
 }
 
 fn systems<'a>(machines: impl Iterator<Item = &'a Machine>) -> BTreeSet<String> {

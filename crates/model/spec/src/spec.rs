@@ -192,7 +192,7 @@ impl Spec {
     }
 
     /// Iterates over all declared machines, with their paths and counts. A pool's machine is listed once, with the pool's size.
-    pub(crate) fn machines(&self) -> impl Iterator<Item = (String, u64, &Machine)> {
+    pub(crate) fn machines_with_paths(&self) -> impl Iterator<Item = (String, u64, &Machine)> {
         let named = self.nodes.iter().map(|(name, node)| (format!("nodes.{name}"), 1, &node.machine));
         let pooled = self.pools.iter().map(|(name, pool)| (format!("pools.{name}"), pool.count.into(), &pool.machine));
         named.chain(pooled)

@@ -62,6 +62,8 @@ pub struct AgentConfig {
     pub system: Option<SystemConfig>,
     /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.
     pub systemd: Option<SystemdConfig>,
+    /// True if the agent tries its sandbox drivers before it offers them.
+    pub checks_drivers: bool,
     /// The settings for virtual machines.
     pub guests: GuestConfig,
     /// The service discovery DNS settings; `None` disables the DNS server.

@@ -21,6 +21,7 @@ mod config;
 mod core;
 mod demand;
 mod discovery;
+mod driver_checks;
 mod error;
 mod exchange;
 mod files;

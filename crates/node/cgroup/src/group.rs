@@ -11,7 +11,7 @@ use super::setting::{self, Setting};
 use super::tasks::task_limit;
 
 /// The cgroups that an agent can create for its replicas.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Cgroups {
     unified: Option<PathBuf>,
     memory: Option<PathBuf>,

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Service, Unit};
 
@@ -25,6 +25,8 @@ pub struct Demand {
     pub one_per_node: bool,
     /// The driver that the node's agent must have; `None` if every agent has it.
     pub driver: Option<String>,
+    /// The system types that the images and closures exist for; `None` if any will do.
+    pub systems: Option<BTreeSet<String>>,
     /// The users, groups and capabilities that the node's agent must allow.
     pub privileges: Vec<Privilege>,
     /// The priority. When capacity is short, lower-priority replicas are preempted.
@@ -46,7 +48,7 @@ pub struct Demand {
 
 /// Returns the driver that the node's agent must have for `unit`. Only containers and virtual machines
 /// need one; all other units can be placed on every node.
-pub fn driver_of(unit: &Unit) -> Option<&'static str> {
+pub(crate) fn driver_of(unit: &Unit) -> Option<&'static str> {
     unit.run.is_sandboxed().then(|| unit.run.driver())
 }
 
@@ -63,6 +65,7 @@ impl Demand {
             rules: service.rules.clone(),
             one_per_node: service.daemon,
             driver: driver_of(unit).map(str::to_owned),
+            systems: unit.run.systems(),
             privileges: unit.privileges(),
             priority: service.priority,
             namespace: service.namespace.clone(),

@@ -26,6 +26,10 @@ pub struct Host {
     /// The capabilities of the node's agent; `None` if unknown. They are the kinds of [`icefield_spec::Run`] that it
     /// can start, and the users, groups and capabilities that services may have ([`Privilege::driver`]).
     pub drivers: Option<BTreeSet<String>>,
+    /// The drivers among those that have not passed their self-test. They keep their replicas, but get no new ones.
+    pub unproven_drivers: BTreeSet<String>,
+    /// The node's system type, such as `aarch64-linux`; `None` if unknown.
+    pub system: Option<String>,
     /// The node's scheduling state.
     pub schedulability: Schedulability,
 }
@@ -63,6 +67,8 @@ impl Host {
             foreign_ports: BTreeSet::new(),
             taints: BTreeSet::new(),
             drivers: None,
+            unproven_drivers: BTreeSet::new(),
+            system: None,
             schedulability: Schedulability::Ready,
         }
     }
@@ -70,6 +76,11 @@ impl Host {
     /// True if the node's agent has the driver `kind`, or if its drivers are unknown.
     pub fn has_driver(&self, kind: &str) -> bool {
         self.drivers.as_ref().is_none_or(|drivers| drivers.contains(kind))
+    }
+
+    /// True if the node has one of these system types, or if its own is unknown.
+    pub fn has_system(&self, systems: &BTreeSet<String>) -> bool {
+        self.system.as_ref().is_none_or(|system| systems.contains(system))
     }
 
     /// True if the node's agent allows `privilege`, or if its capabilities are unknown.
@@ -88,6 +99,7 @@ impl Host {
             ports: node.machine.ports,
             labels: node.labels(),
             taints: node.machine.taints.clone(),
+            system: Some(node.machine.system.clone()),
             ..Self::new(node.name.clone(), node.machine.cpu, node.machine.memory)
         }
     }

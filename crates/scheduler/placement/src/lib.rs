@@ -15,6 +15,8 @@
 //! | cordoned, suspect, full disk | arriving | such a node takes no further replicas |
 //! | taint | all | the service tolerates every taint of the node |
 //! | driver, user | all | the node's agent has the driver, and allows the system user, that the service needs |
+//! | driver check | new ones | that driver has passed its self-test |
+//! | architecture | all | the images and closures exist for the node's system type |
 //! | require | all | the node's labels meet the service's conditions |
 //! | quota | arriving | the namespace's replicas stay within its quota, in number and in resources |
 //! | resources | all | the node has what its replicas need together, beyond what it keeps in reserve |
@@ -101,7 +103,7 @@ extern crate self as icefield_placement;
 #[path = "../tests/engine/fleet.rs"]
 mod fleet;
 
-pub use demand::{Demand, driver_of};
+pub use demand::Demand;
 pub use engine::{Cost, Effort, Engine, Improvement, Progress, SolverResult};
 pub use explanation::{Alternative, Exclusion, Explanation, ScorePart};
 pub use host::{Host, Schedulability};

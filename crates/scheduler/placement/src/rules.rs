@@ -5,9 +5,11 @@
 
 mod affinity;
 mod anti_affinity;
+mod architecture;
 mod balance;
 mod capacity;
 mod driver;
+mod driver_check;
 mod dynamic_ports;
 mod evenness;
 mod fixed_port;
@@ -238,6 +240,8 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     hard.extend(schedulability::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));
     hard.extend(demand.driver.as_deref().map(driver::Driver::new).map(boxed));
+    hard.extend(demand.driver.clone().map(driver_check::DriverCheck).map(boxed));
+    hard.extend(demand.systems.clone().map(architecture::Architecture).map(boxed));
     hard.extend(demand.privileges.iter().cloned().map(privilege::Privilege::new).map(boxed));
     for (label, condition) in &rules.require {
         let id = state.world.columns.intern(label, &state.world.nodes);

@@ -11,7 +11,7 @@ CMD ["httpd", "-f", "-p", "8000", "-h", "/www"]
 
 const FLEET: &str = r#"cluster("c"); node("vps"); gateway("public", domain = "apps.test")"#;
 
-fn push_a_dockerfile(system: System) -> Machine {
+fn push_a_dockerfile(system: System) -> [Machine; 2] {
     require::programs(&["git", "/bin/busybox"]);
     let network = Network::new();
     let laptop = Machine::workstation(&network, "laptop");
@@ -31,15 +31,32 @@ fn push_a_dockerfile(system: System) -> Machine {
     ));
     assert_eq!(operator.run(&format!("curl -sS -H 'Host: app.apps.test' {address}")), "hello\n");
     wait_for("service names", || vps.shell().try_run("getent hosts web.app.icefield"));
-    vps
+    [laptop, vps]
 }
 
 #[test]
-fn a_dockerfile_is_pushed_to_debian_13() {
-    let vps = push_a_dockerfile(System::Debian13);
+fn a_dockerfile_is_pushed_to_debian_13_and_a_broken_runtime_gets_no_replicas() {
+    let [laptop, vps] = push_a_dockerfile(System::Debian13);
     let shell = vps.shell();
     shell.run("podman --version | grep ' 5'; grep '^hosts:.* resolve' /etc/nsswitch.conf");
     shell.run("systemctl restart systemd-resolved; resolvectl query web.app.icefield");
+
+    // The machine's OCI runtime breaks.
+    let operator = laptop.shell();
+    let replica = || operator.run("icefield status app/web --json | grep -E '\"(pid|restarts)\"'");
+    let before = replica();
+    operator.run("icefield node list | grep -E '^vps +[0-9.]+ +[a-z0-9_]+-linux +podman 5.*, crun 1'");
+    shell.run("mount --bind /bin/false /usr/bin/crun; rm /var/lib/icefield/agent/node-info.json; systemctl restart icefield-agent");
+    let install = format!("icefield install --on ssh://root@{} --new-cluster --git --yes", vps.address());
+    let refusal = operator.try_run(&install).unwrap_err();
+    assert!(refusal.contains("fails to run a test workload"), "{refusal}");
+    wait_for("the condition", || operator.try_run("icefield status --json | grep driver-failed"));
+    operator.run("icefield service scale app/web 2 --no-wait");
+    wait_for("the explanation", || operator.try_run("icefield explain app/web/1 | grep 'failing driver container'"));
+    assert!(replica().starts_with(&before), "the running replica has changed");
+    shell.run("umount /usr/bin/crun");
+    wait_for("the new replica", || operator.try_run("icefield exec app/web/1 -- true"));
+    operator.run(&install);
 }
 
 #[test]

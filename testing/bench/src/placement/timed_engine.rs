@@ -2,7 +2,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use icefield_placement::{ChangeKind, Demand, Engine, Host, Placement, Unplaced};
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, Service, ServiceName};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::checker::{self, Violations};
@@ -98,11 +98,10 @@ impl TimedEngine {
         time(&mut self.timings.feed, || self.engine.set_service(name, demands));
     }
 
-    /// Demands one replica on each node that the demand's rules admit.
-    pub(crate) fn set_daemon(&mut self, name: &ServiceName, mut demand: Demand) {
-        demand.pins = time(&mut self.timings.feed, || {
-            self.engine.daemon_pins(name, &demand.rules, demand.driver.as_deref(), &demand.privileges)
-        });
+    /// Demands one replica on each node that the service's rules admit.
+    pub(crate) fn set_daemon(&mut self, name: &ServiceName, service: &Service) {
+        let mut demand = Demand::whole(service);
+        demand.pins = time(&mut self.timings.feed, || self.engine.daemon_pins(name, &service.rules, &service.unit));
         demand.indexes = demand.pins.keys().copied().collect();
         self.set_service(name, vec![demand]);
     }

@@ -89,6 +89,7 @@ fn demand(instance: &Instance, process: &super::instance::Process, index: u32) -
         },
         one_per_node: true,
         driver: None,
+        systems: None,
         privileges: Vec::new(),
         priority: 0,
         namespace: None,

@@ -244,6 +244,7 @@ mod tests {
                     api,
                     capacity,
                     drivers: Vec::new(),
+                    info: Default::default(),
                     started: Timestamp::from_millis(1),
                 },
             );

@@ -104,6 +104,7 @@ mod tests {
                     api,
                     capacity,
                     drivers,
+                    info: Default::default(),
                     started: Timestamp::from_millis(1),
                 },
             );

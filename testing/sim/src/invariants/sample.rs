@@ -35,6 +35,7 @@ impl Fleet {
                 api,
                 capacity,
                 drivers,
+                info: Default::default(),
                 started: Timestamp::from_millis(1),
             });
         }

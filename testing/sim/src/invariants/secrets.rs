@@ -88,6 +88,7 @@ mod tests {
             api,
             capacity,
             drivers,
+            info: Default::default(),
             started: Timestamp::from_millis(1),
         };
         done(&mut state, register);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_build::pool_image::ImageOptions;
-use icefield_build::{BuildOptions, Scope};
+use icefield_build::{BuildOptions, Scope, reported_systems};
 use icefield_cache::PublicKey;
 use icefield_command::CommandError;
 use icefield_nix::{NixConfig, is_needed, substitute_outputs, targets};
@@ -13,6 +13,7 @@ use icefield_spec::{Millis, Spec};
 use super::builders::BuildersArgs;
 use crate::args::ClusterArgs;
 use crate::build_view::BuildView;
+use crate::connect;
 use crate::login_file::LoginFile;
 
 /// The options for Nix builds and container images.
@@ -95,6 +96,22 @@ impl BuildArgs {
     pub(crate) fn on(&self, builders: &BuildersArgs, cluster: &ClusterArgs) -> Result<BuildOptions, CommandError> {
         let mut all = BuildOptions { cluster: Some(Arc::new(cluster.clone())), ..self.options() };
         all.builder.extend(builders.find(cluster, self.nix.config().store_directory())?);
+        Ok(all)
+    }
+
+    /// Like [`Self::on`], for the architectures that the cluster's nodes have, if `spec` has anything to build for them.
+    pub(crate) fn for_nodes(
+        &self,
+        builders: &BuildersArgs,
+        cluster: &ClusterArgs,
+        spec: &Spec,
+    ) -> Result<BuildOptions, CommandError> {
+        let mut all = self.on(builders, cluster)?;
+        if !spec.bases.is_empty()
+            || spec.units().any(|(_, unit)| unit.run.closures().is_some() || unit.run.is_sandboxed())
+        {
+            all.systems = connect::runtime()?.block_on(reported_systems(&connect::require(cluster)?))?;
+        }
         Ok(all)
     }
 }

@@ -118,7 +118,7 @@ impl DesiredSpecArgs {
                 output::print_to_stderr("Bases are skipped: a dev cluster does not change this machine's system.\n");
                 bases = false;
             }
-            let mut options = build.on(builders, cluster)?;
+            let mut options = build.for_nodes(builders, cluster, &spec)?;
             options.live_binds = stack.is_none() && connect::is_dev_source(cluster, source.path())?;
             options.build(&mut spec, &Scope { directory: source.directory(), bases }, &BuildView::new(build.logs))?;
             if stack.is_some() { spec.into_workloads() } else { spec }

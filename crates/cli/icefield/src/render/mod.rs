@@ -58,7 +58,7 @@ pub use icefield_command::format::{count, size, time};
 pub(crate) use icefield_fleet::drain::drain_remaining;
 pub(crate) use jobs::{job_runs, jobs};
 pub use live::LiveText;
-pub(crate) use nodes::nodes;
+pub(crate) use nodes::{node_list, nodes};
 pub(crate) use plan::{plan, unschedulable_count};
 pub(crate) use proposal::proposal;
 pub(crate) use rollout::{rollout_history, rollouts};

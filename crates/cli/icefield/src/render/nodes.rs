@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
 use icefield_command::paint::style;
 
@@ -60,6 +62,28 @@ fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
         parts.extend(system.drift.iter().map(|drift| format!("drift: {drift}")));
     }
     parts.join("; ")
+}
+
+/// Returns [`nodes`], followed by the software of those that have reported it. Equal nodes share a line.
+pub(crate) fn node_list(list: &[NodeStatus], all: &[Condition]) -> String {
+    const MAX_NAMES: usize = 5;
+    let mut groups = BTreeMap::<[String; 3], Vec<&str>>::new();
+    for NodeStatus { name, info, .. } in list.iter().filter(|node| !node.info.is_empty()) {
+        let tools = info.tools.iter().map(|tool| tool.as_str()).collect::<Vec<_>>().join(", ");
+        groups.entry([info.version.to_string(), info.system.to_string(), tools]).or_default().push(name.as_str());
+    }
+    if groups.is_empty() {
+        return nodes(list, all);
+    }
+    let mut table = Table::new(["NODES", "VERSION", "ARCHITECTURE", "TOOLS"]);
+    for ([version, system, tools], names) in groups {
+        let mut shown = names[..names.len().min(MAX_NAMES)].join(" ");
+        if names.len() > MAX_NAMES {
+            shown = format!("{shown} and {} more", names.len() - MAX_NAMES);
+        }
+        table.row([shown, version, system, tools]);
+    }
+    format!("{}\n{}", nodes(list, all), table.render())
 }
 
 /// Returns a line for each node, and one if none of them enforces limits.

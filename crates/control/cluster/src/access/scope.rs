@@ -91,6 +91,8 @@ impl<'a> Scope<'a> {
             node.log_sinks.retain(|node_condition| self.has(&node_condition.sink));
             node.message = None;
             node.system = None;
+            // Builds need the architecture.
+            node.info = icefield_api::NodeInfo { system: node.info.system.clone(), ..Default::default() };
         }
     }
 

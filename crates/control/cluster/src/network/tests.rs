@@ -35,6 +35,7 @@ fn cluster(spec: &Spec, behind_nat: &[&str]) -> Sample {
             link: NodeLink { key: Some([number; 32].into()), user_mode: false, behind_nat: behind_nat.contains(&node) },
             capacity: Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(1 << 30), ports: None },
             drivers: vec!["exec".into(), "container".into()],
+            info: Default::default(),
             started: time(1),
         });
     }

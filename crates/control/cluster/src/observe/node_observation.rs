@@ -216,6 +216,7 @@ pub(crate) fn shows_alike(a: &ReplicaReport, b: &ReplicaReport) -> bool {
         && a.crash_loop == b.crash_loop
         && a.active == b.active
         && a.oversized_volume == b.oversized_volume
+        && a.unit_failures == b.unit_failures
         && a.load_error == b.load_error
         && a.message == b.message
 }

@@ -17,6 +17,7 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
             && record.api == api
             && record.link == heartbeat.link
             && record.capacity == heartbeat.capacity
+            && *record.info == heartbeat.info
             && record.drivers.iter().map(String::as_str).eq(heartbeat.drivers.iter().map(Driver::as_str))
     });
     (!known).then(|| Command::Register {
@@ -27,6 +28,7 @@ pub fn registration(state: &State, node: &Name, heartbeat: &Heartbeat, now: Time
         api,
         capacity: heartbeat.capacity,
         drivers: heartbeat.drivers.iter().map(ToString::to_string).collect(),
+        info: heartbeat.info.clone().into(),
         started: heartbeat.started,
     })
 }

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::{Engine, driver_of};
+use icefield_placement::Engine;
 use icefield_spec::{Name, ReplicaIndex, Service, ServiceName};
 
 use super::host::{UnjoinedNodes, host};
@@ -114,7 +114,7 @@ pub(super) fn nodes_of(
     name: &ServiceName,
     service: &Service,
 ) -> BTreeMap<ReplicaIndex, Name> {
-    let nodes = engine.daemon_pins(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
+    let nodes = engine.daemon_pins(name, &service.rules, &service.unit);
     let tied = state.volumes.pins(name);
     if tied.is_empty() {
         return nodes;

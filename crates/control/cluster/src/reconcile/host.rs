@@ -1,5 +1,6 @@
+use icefield_api::{DriverCheck, NodeInfo};
 use icefield_placement::{Host, Schedulability};
-use icefield_spec::{Amount, CLOCK_LABEL, ClusterNetwork, FleetNode, Name, Nanos, Size, Spec};
+use icefield_spec::{Amount, CLOCK_LABEL, ClusterNetwork, FleetNode, Machine, Name, Nanos, Size, Spec};
 
 use super::demands::ADDRESS_RESOURCE;
 use crate::State;
@@ -36,10 +37,25 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     let clock = if is_expected { Some(Nanos::default()) } else { state.clock_error(&node.name) };
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());
+    let is_unproven = |check: &DriverCheck| match check {
+        DriverCheck::Passed => false,
+        DriverCheck::Pending => joining == UnjoinedNodes::Absent,
+        DriverCheck::Failed(_) => true,
+    };
+    let unproven = record.info.driver_checks.iter().filter(|(_, check)| is_unproven(check));
+    host.unproven_drivers = unproven.map(|(driver, _)| driver.to_string()).collect();
+    // Nothing that is built for one architecture runs on a node that has another one than it declares.
+    let is_mismatch = architecture_mismatch(node.machine, &record.info).is_some();
+    host.system = Some(if is_mismatch { "" } else { node.machine.actual_system(&record.info.system) }.to_owned());
     host.schedulability = schedulability(state, &node.name, record);
     let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
+}
+
+/// Returns the declared system type of a node whose agent has reported another one.
+pub(crate) fn architecture_mismatch<'a>(machine: &'a Machine, info: &NodeInfo) -> Option<&'a str> {
+    (!info.system.is_empty() && machine.actual_system(&info.system) != info.system.as_str()).then_some(&machine.system)
 }
 
 /// Describes a node that is known only from its spec. If it has a time source, its clock is assumed to be perfect.

@@ -1,4 +1,4 @@
-use icefield_placement::{ChangeKind, Engine, Placement, Solution, driver_of};
+use icefield_placement::{ChangeKind, Engine, Placement, Solution};
 use icefield_spec::{ReplicaIndex, ResolvedSpec};
 
 use super::demands::Demands;
@@ -22,7 +22,7 @@ pub fn place_offline(spec: &ResolvedSpec) -> (Solution, Placement) {
     let mut wanted = DesiredReplicas::default();
     for (name, service) in &spec.services {
         if service.daemon {
-            let nodes = engine.daemon_pins(name, &service.rules, driver_of(&service.unit), &service.unit.privileges());
+            let nodes = engine.daemon_pins(name, &service.rules, &service.unit);
             // No node is lost here.
             wanted.set(&State::default(), name, nodes);
         }

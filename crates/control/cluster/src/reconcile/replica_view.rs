@@ -1,4 +1,4 @@
-use icefield_api::{ReplicaReport, ReplicaState};
+use icefield_api::{ReplicaReport, ReplicaState, UnitFailures};
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_spec::{Millis, Timestamp};
 
@@ -49,6 +49,11 @@ impl<'a> ReplicaView<'a> {
             Some(assignment) => evaluate(state, seen, &replica, assignment, healthy_for, now),
         };
         Self { id: replica, assignment, report, health }
+    }
+
+    /// Returns the systemd units that do not work, if it is a NixOS container with any.
+    pub(super) fn unit_failures(&self) -> Option<&'a UnitFailures> {
+        self.report?.unit_failures.as_deref()
     }
 
     /// Returns true if the replica serves.

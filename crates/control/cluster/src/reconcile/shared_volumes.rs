@@ -162,6 +162,7 @@ fn enlarge(probe: &mut Demand, member: Demand, count: u32) {
     }
     probe.rules.tolerate.retain(|taint| member.rules.tolerate.contains(taint));
     probe.driver = probe.driver.take().or(member.driver);
+    probe.systems = probe.systems.take().into_iter().chain(member.systems).reduce(|own, other| &own & &other);
     probe.privileges.retain(|privilege| !member.privileges.contains(privilege));
     probe.privileges.extend(member.privileges);
 }

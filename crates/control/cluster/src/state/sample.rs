@@ -109,6 +109,7 @@ impl Sample {
             api,
             capacity,
             drivers,
+            info: Default::default(),
             started: time(1),
         })
     }

@@ -14,7 +14,7 @@ use icefield_spec::{Millis, ServiceName, Spec, Timestamp};
 use super::backups::{failed_backups, overdue_backups};
 use crate::count::count;
 use crate::observe::Observations;
-use crate::reconcile::differences;
+use crate::reconcile::{architecture_mismatch, differences};
 use crate::{State, network};
 
 /// The maximum number of differences from a backup that are listed.
@@ -56,6 +56,7 @@ pub(super) fn conditions(
 /// Returns the conditions that follow from the replicas of one service.
 pub(super) fn service_conditions(state: &State, seen: &Observations, service: &ServiceStatus) -> Vec<Condition> {
     let mut all = Vec::from_iter(unhealthy(state, seen, service));
+    all.extend(failed_units(state, seen, &service.name));
     all.extend(super::floating_ips::condition(state, seen, service));
     all.extend(volume_conditions(state, seen, &service.name));
     all
@@ -71,6 +72,9 @@ pub(super) fn recorded_conditions(
     let mut all: Vec<Condition> =
         node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
     all.extend(status.nodes.iter().filter_map(|node| lost(state, node)));
+    for node in status.nodes.iter().filter(|node| !matches!(node.state, NodeState::Lost | NodeState::Joining)) {
+        all.extend(failed_drivers(node).into_iter().chain(wrong_architecture(state, node)));
+    }
     all.extend(state.volume_problems().map(|problem| {
         let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
         Condition::new(kind, Page, format!("volume/{}", problem.owner), problem.to_string())
@@ -143,6 +147,23 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             new(ConditionKind::CertificateExpiring, if has_expired { Page } else { Ticket }, what).hint(hint)
         }
     }
+}
+
+fn failed_drivers(NodeStatus { name, info, .. }: &NodeStatus) -> Option<Condition> {
+    let (_, cause) = info.failed_drivers().next()?;
+    let drivers: Vec<&str> = info.failed_drivers().map(|(driver, _)| driver.as_str()).collect();
+    let message =
+        format!("node {name} fails its check of {}, and gets no such new replicas: {cause}", drivers.join(" and "));
+    let condition = Condition::new(ConditionKind::DriverFailed, Ticket, format!("node/{name}"), message);
+    Some(condition.hint("repair the machine; its agent checks again every minute"))
+}
+
+fn wrong_architecture(state: &State, NodeStatus { name, info, .. }: &NodeStatus) -> Option<Condition> {
+    let declared = architecture_mismatch(state.spec.as_deref()?.fleet_node(name.as_str())?.machine, info)?;
+    let message =
+        format!("node {name} is {}, but declared as {declared}, so it gets no images or closures", info.system);
+    let condition = Condition::new(ConditionKind::ArchitectureMismatch, Ticket, format!("node/{name}"), message);
+    Some(condition.hint("remove its `system`, which is detected"))
 }
 
 /// Describes when a certificate expires: `expires in 3 days`.
@@ -237,6 +258,19 @@ fn volume_conditions(state: &State, seen: &Observations, name: &ServiceName) -> 
         }
     }
     all
+}
+
+fn failed_units(state: &State, seen: &Observations, name: &ServiceName) -> Option<Condition> {
+    let is_nixos = matches!(state.spec.as_deref()?.services.get(name)?.unit.run, icefield_spec::Run::Nixos(_));
+    let mut replicas = is_nixos.then(|| state.placed.placement().service(name.as_str()))?;
+    let (replica, units) = replicas.find_map(|(index, assignment)| {
+        let replica = ReplicaId::new(name.clone(), index);
+        let units = seen.report(assignment.node.as_str(), &replica)?.unit_failures.as_ref()?;
+        Some((replica, units))
+    })?;
+    let condition =
+        Condition::new(ConditionKind::UnitFailed, Ticket, format!("service/{name}"), format!("{replica} has {units}"));
+    Some(condition.hint(format!("see `icefield exec {replica} -- systemctl status --failed`")))
 }
 
 /// Returns the worst condition of a service's replicas.

@@ -58,6 +58,7 @@ pub fn unseen_node(name: &Name) -> NodeStatus {
         replicas: 0,
         generation: GenerationNumber::NONE,
         applied: None,
+        info: Default::default(),
         system: None,
         returns: None,
         risk: None,
@@ -125,6 +126,7 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
         node.started = Some(record.started);
         node.address = Some(record.address.clone());
         node.generation = record.generation;
+        node.info.clone_from(&record.info);
     }
     if let Some(observed) = seen.node(node.name.as_str()) {
         node.applied = Some(observed.generation);

@@ -91,6 +91,7 @@ fn command() -> impl Strategy<Value = Command> {
         api: "http://10.0.0.1:1".into(),
         capacity: Capacity { cpu: Cpu::from_millis(1), memory: Bytes::new(1), ports: None },
         drivers: vec!["exec".into()],
+        info: Default::default(),
         started: at(address.into()),
     });
     let lease = (node(), any::<bool>()).prop_map(|(node, lost)| Command::Lease {

@@ -44,8 +44,18 @@ pub(crate) struct ImageSources<'a> {
 
 /// Resolves the images of `spec`, and pins their digests and packages in it. Returns their source files.
 pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<PathBuf>, BuildFailure> {
-    let machines = spec.nodes.values().map(|node| &node.machine).chain(spec.pools.values().map(|pool| &pool.machine));
-    let systems: BTreeSet<String> = machines.map(|machine| machine.system.clone()).collect();
+    let fleet = spec.systems();
+    let services = spec.services.values().map(|service| (&service.unit, &service.rules));
+    let workloads = services.chain(spec.jobs.values().map(|job| (&job.unit, &job.rules)));
+    let mut systems = Vec::<(Image, BTreeSet<String>)>::new();
+    for (unit, rules) in workloads {
+        for container in unit.run.containers().filter(|container| container.lacks_image()) {
+            match systems.iter_mut().find(|(image, _)| *image == container.image) {
+                Some((_, wanted)) => wanted.extend(fleet.of(rules)),
+                None => systems.push((container.image.clone(), fleet.of(rules))),
+            }
+        }
+    }
     let mut images = PinnedImages { sources, systems, known: Vec::new(), watched: Vec::new() };
     for (name, service) in &mut spec.services {
         let has_default_deadline = service.update.deadline == service.update.deadline_for(&service.unit);
@@ -77,7 +87,8 @@ fn transfer_time(unit: &Unit) -> Millis {
 /// The images of a spec that have been resolved so far.
 struct PinnedImages<'a> {
     sources: &'a ImageSources<'a>,
-    systems: BTreeSet<String>,
+    /// The system types of the nodes that may run each image.
+    systems: Vec<(Image, BTreeSet<String>)>,
     /// Services often share an image, and must get the same one even if its tag moves meanwhile.
     known: Vec<(Image, StoredImage)>,
     watched: Vec<PathBuf>,
@@ -89,7 +100,8 @@ impl PinnedImages<'_> {
             if self.find(&container.image).is_some() {
                 continue;
             }
-            let stored = get(container, namespace, &self.systems, self.sources, &mut self.watched);
+            let Some((_, systems)) = self.systems.iter().find(|(image, _)| *image == container.image) else { continue };
+            let stored = get(container, namespace, systems, self.sources, &mut self.watched);
             let stored = stored.map_err(|error| BuildFailure {
                 error: error.cause(format!("the image is used by {name}")),
                 watched: self.watched.clone(),

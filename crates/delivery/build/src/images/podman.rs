@@ -26,7 +26,7 @@ const MAX_ERROR_LINES: usize = 12;
 /// The maximum number of files of a build that `icefield dev` watches.
 const MAX_WATCHED_FILES: usize = 5_000;
 
-/// Builds an image for each system of the cluster. Podman's cache makes that quick if nothing has changed.
+/// Builds an image for each system type of the store. Podman's cache makes that quick if nothing has changed.
 pub(super) fn build(
     store: &ImageStore<'_>,
     dockerfile: &Dockerfile,
@@ -72,7 +72,21 @@ pub(super) fn build(
         let health = images.first().and_then(|image| image.health.clone());
         store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>(), health)
     });
-    built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
+    built.map_err(|error| {
+        let failure = failure(format!("cannot build the image of {}", dockerfile.context), &error);
+        match store.systems.iter().find(|system| !can_execute(system)) {
+            Some(system) => failure.hint(format!(
+                "RUN for the {system} nodes needs emulation (Debian: apt install qemu-user-static); or exclude them with `require`"
+            )),
+            None => failure,
+        }
+    })
+}
+
+/// True if this machine runs programs of `system`, natively or in QEMU.
+fn can_execute(system: &str) -> bool {
+    architecture(system) == architecture(std::env::consts::ARCH)
+        || Path::new(&format!("/proc/sys/fs/binfmt_misc/qemu-{}", system.trim_end_matches("-linux"))).exists()
 }
 
 fn default_file(context: &Path) -> io::Result<PathBuf> {

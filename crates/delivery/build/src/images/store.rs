@@ -21,7 +21,7 @@ pub(super) struct ImageStore<'a> {
     packages: Packages,
     /// The directory with a record for each image and each layer.
     records: PathBuf,
-    /// The system types of the cluster's nodes.
+    /// The system types of the nodes that may run the image.
     pub(super) systems: &'a BTreeSet<String>,
 }
 

@@ -68,7 +68,9 @@ impl Pipeline<'_> {
                 let login = session.wait(self.client.registry_login(&request))?;
                 Ok::<_, CommandError>((request, login))
             });
-            job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(response.spec) };
+            let logins = logins.collect::<Result<_, _>>()?;
+            let systems = session.wait(icefield_build::reported_systems(self.client))?;
+            job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems };
             let team = commit.stack.map(StackName::team);
             let waiting = || (self.notify)("… waiting for other builds on this server");
             // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.

@@ -41,7 +41,7 @@ pub(super) enum BuildStep {
     /// Evaluates the config file, and packs its files if that is all it needs. It has no network.
     Evaluate(EvaluationInput),
     /// Downloads and builds what an evaluated spec needs.
-    Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
+    Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)>, systems: BTreeMap<Name, String> },
 }
 
 /// The arguments of [`BuildStep::Evaluate`].
@@ -108,9 +108,10 @@ pub fn run_build(
             }
             spec
         }
-        BuildStep::Build { spec, logins } => {
+        BuildStep::Build { spec, logins, systems } => {
             configure_podman()?;
             build.logins = logins;
+            build.systems = systems;
             build.reserved = policy.reserved;
             *spec
         }

@@ -1,6 +1,7 @@
 use std::net::IpAddr;
 use std::{fmt, io};
 
+use icefield_api::NodeInfo;
 use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
@@ -155,10 +156,24 @@ impl Installation {
             Step::StartGit => shell.run_with_stdin(&self.start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
-                shell.run_with_stdin(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
+                let start = self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins);
+                shell.run_with_stdin(&format!("rm -f {AGENT_DATA}/{}\n{start}", NodeInfo::FILE_NAME), &settings)
             }
         }
         .map(|_| None)
+    }
+
+    /// Waits until the machine's agent has tried its sandbox drivers, and returns the results.
+    ///
+    /// # Errors
+    /// The machine is unreachable, or the agent has no results after five minutes.
+    pub fn await_driver_checks(shell: &Shell) -> io::Result<NodeInfo> {
+        let file = format!("{AGENT_DATA}/{}", NodeInfo::FILE_NAME);
+        let text = shell.run(&format!(
+            "for _ in $(seq 1500); do [ ! -e {file} ] || exec cat {file}; sleep 0.2; done
+            echo 'the agent has not tried them; see `journalctl -u icefield-agent`' >&2; exit 1"
+        ))?;
+        Ok(serde_json::from_str(&text)?)
     }
 
     /// Returns the command that stops and disables a unit.

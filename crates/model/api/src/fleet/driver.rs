@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// One ability of an agent: a kind of [`icefield_spec::Run`] that it can start (`exec`), or a user, group or capability
 /// that services may have ([`icefield_spec::Privilege::driver`]: `user:postgres`, `user:*`, `group-docker`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(transparent)]
 pub struct Driver(String);
 

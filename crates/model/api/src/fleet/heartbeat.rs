@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::bounded;
 use crate::{
-    AgentUrl, Driver, FullDisk, Line, LogSinkFailure, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
+    AgentUrl, Driver, FullDisk, Line, LogSinkFailure, NodeInfo, ReplicaState, SystemReport, TrustRevisions, VolumeCopy,
     VolumeInventory,
 };
 
@@ -48,6 +48,9 @@ pub struct Heartbeat {
     /// The workload drivers that the agent supports, and the users that workloads may run as.
     #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_DRIVERS }>")]
     pub drivers: Vec<Driver>,
+    /// The node's software and architecture.
+    #[serde(default, skip_serializing_if = "NodeInfo::is_empty")]
+    pub info: NodeInfo,
     /// The number of the generation that the agent has begun to apply; 0 for none.
     pub generation: GenerationNumber,
     /// All replicas on the node, including those that are being stopped.
@@ -182,6 +185,7 @@ impl Heartbeat {
             floating_ips: Vec::new(),
             capacity,
             drivers: Vec::new(),
+            info: NodeInfo::default(),
             generation: GenerationNumber::NONE,
             replicas: Vec::new(),
             endpoints: BTreeMap::new(),
@@ -265,6 +269,9 @@ pub struct ReplicaReport {
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,
+    /// The systemd units of a NixOS container that do not work. They do not make it unhealthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit_failures: Option<Box<UnitFailures>>,
     /// The last error from loading a restored dump, until an attempt succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_error: Option<Line>,
@@ -277,6 +284,23 @@ pub struct ReplicaReport {
     /// The exit status of a process that is never restarted, once it has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
+}
+
+/// The systemd units of a NixOS container that do not work. Each field has names that are separated by spaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnitFailures {
+    /// The units that systemd has given up on.
+    pub failed: Line,
+    /// The units that have crashed, and that systemd restarts.
+    pub restarting: Line,
+}
+
+impl std::fmt::Display for UnitFailures {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let lists = [("failed", &self.failed), ("restarting", &self.restarting)];
+        let lists = lists.iter().filter(|(_, units)| !units.is_empty());
+        f.write_str(&lists.map(|(state, units)| format!("{state} units: {units}")).collect::<Vec<_>>().join("; "))
+    }
 }
 
 fn is_default(number: &u32) -> bool {

@@ -11,6 +11,7 @@ pub(crate) mod heartbeat_lines;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod node_condition;
+pub(crate) mod node_info;
 pub(crate) mod past_generation;
 pub(crate) mod reachability;
 pub(crate) mod relay;

@@ -52,6 +52,10 @@ pub enum ConditionKind {
     NodeUnreachable,
     /// A machine's disk is nearly full.
     DiskPressure,
+    /// A node cannot start a kind of container or virtual machine that it has the programs for.
+    DriverFailed,
+    /// A node has another CPU architecture than it is declared with.
+    ArchitectureMismatch,
     /// Nodes run short of CPU more often than `placement(max_overload)` allows.
     CpuOverload,
     /// A node's clock differs from the leader's, in time or in rate.
@@ -80,6 +84,8 @@ pub enum ConditionKind {
     RouteRejected,
     /// Replicas of a service keep crashing.
     CrashLoop,
+    /// A systemd unit of a NixOS container has failed, or keeps restarting.
+    UnitFailed,
     /// A service has no healthy replica.
     ServiceDown,
     /// A service has fewer healthy replicas than declared.

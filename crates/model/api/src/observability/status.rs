@@ -304,6 +304,9 @@ pub struct NodeStatus {
     pub generation: GenerationNumber,
     /// The number of the generation that its agent has begun to apply.
     pub applied: Option<GenerationNumber>,
+    /// Its software and architecture.
+    #[serde(default, skip_serializing_if = "crate::NodeInfo::is_empty")]
+    pub info: crate::NodeInfo,
     /// The agent's report about its NixOS system; absent if the agent activates none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemReport>,

@@ -41,7 +41,7 @@ pub struct Machine {
     /// Labels that placement rules can refer to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The Nix system type, such as `x86_64-linux`.
+    /// The Nix system type, such as `aarch64-linux`. With the default, it is whatever the node's agent reports.
     #[serde(default = "default_system")]
     pub system: String,
 }
@@ -53,6 +53,11 @@ fn default_system() -> String {
 impl Machine {
     /// The default Nix system type.
     pub const DEFAULT_SYSTEM: &'static str = "x86_64-linux";
+
+    /// Returns the system type of a node whose agent has reported `reported`, which may be empty.
+    pub fn actual_system<'a>(&'a self, reported: &'a str) -> &'a str {
+        if self.system == Self::DEFAULT_SYSTEM && !reported.is_empty() { reported } else { &self.system }
+    }
 
     /// Returns the part of a machine's memory that replicas get by default: all but a sixteenth for the kernel, and 256 MiB for the
     /// system and the agent.

@@ -6,4 +6,5 @@ pub(crate) mod machine_facts;
 pub(crate) mod privilege;
 pub(crate) mod push_policy;
 pub(crate) mod quota;
+pub(crate) mod systems;
 pub(crate) mod time_sync;

@@ -36,7 +36,8 @@ impl NixosContainer {
     /// The default time for a shutdown. It exceeds the 120 seconds that NixOS gives PostgreSQL.
     pub const DEFAULT_STOP_GRACE: Millis = Millis::new(150_000);
 
-    /// Returns the readiness check that each such container has in addition to a declared one: it has booted, and no unit has failed.
+    /// Returns the readiness check that each such container has in addition to a declared one: it has booted. The command also lists the
+    /// units that do not work.
     pub fn unit_check() -> &'static Health {
         static CHECK: LazyLock<Health> = LazyLock::new(|| Health {
             interval: Millis::new(5_000),

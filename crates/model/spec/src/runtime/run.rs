@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -206,6 +206,14 @@ impl Run {
         let packages = self.packages().into_iter().filter_map(Package::stored);
         let images = self.images().flat_map(BTreeMap::values).flat_map(ImageFiles::paths);
         packages.chain(images).chain(self.closures().into_iter().flat_map(Closures::values))
+    }
+
+    /// Returns the system types that all of its images and closures exist for; `None` if it has none, and so runs on any.
+    pub fn systems(&self) -> Option<BTreeSet<String>> {
+        let closures = self.closures().filter(|closures| !closures.is_empty());
+        let of_closures = closures.map(|closures| closures.keys().cloned().collect());
+        let of_images = self.images().map(|systems| systems.keys().cloned().collect::<BTreeSet<_>>());
+        of_images.chain(of_closures).reduce(|common, next| &common & &next)
     }
 
     fn images(&self) -> impl Iterator<Item = &BTreeMap<String, ImageFiles>> {

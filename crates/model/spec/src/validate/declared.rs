@@ -42,7 +42,7 @@ impl<'a> Declared<'a> {
         if spec.pools.values().any(|pool| pool.machine.base.is_some()) {
             declared.labels.extend(MachineFacts::LABELS);
         }
-        for (.., machine) in spec.machines() {
+        for (.., machine) in spec.machines_with_paths() {
             declared.has_time |=
                 machine.base.iter().filter_map(|base| spec.bases.get(base)).any(|base| base.time.is_some());
             declared.labels.extend(machine.labels.keys().map(String::as_str));

@@ -4,7 +4,7 @@ use crate::{Bytes, Cpu, Host, IMPLIED_LABELS, Machine, Name};
 
 impl Check<'_> {
     pub(super) fn machines(&mut self) {
-        for (path, _, machine) in self.spec.machines() {
+        for (path, _, machine) in self.spec.machines_with_paths() {
             self.machine(&path, machine);
         }
         self.addresses();

@@ -29,7 +29,7 @@ impl Check<'_> {
                 [("packages", base.packages.len()), ("nixos", base.nixos.len()), ("modules", base.modules.len())];
             self.lists(&format!("bases.{name}"), &lists, MAX_ENTRIES);
         }
-        for (path, _, machine) in spec.machines() {
+        for (path, _, machine) in spec.machines_with_paths() {
             let Machine { labels, taints, resources, .. } = machine;
             let lists = [("labels", labels.len()), ("taints", taints.len()), ("resources", resources.len())];
             self.lists(&path, &lists, MAX_ENTRIES);

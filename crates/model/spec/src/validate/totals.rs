@@ -37,7 +37,7 @@ impl Check<'_> {
     /// could not compare them.
     pub(super) fn totals(&mut self) {
         let mut given = Totals::default();
-        for (path, count, machine) in self.spec.machines() {
+        for (path, count, machine) in self.spec.machines_with_paths() {
             for (resource, end, amount) in parts(machine.cpu, machine.memory, &machine.resources) {
                 if given.overflows(resource, amount, count) {
                     self.report_overflow(format!("{path}.{end}"), "nodes", "have", resource);

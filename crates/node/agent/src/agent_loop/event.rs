@@ -1,6 +1,6 @@
 use std::io;
 
-use icefield_api::{BackupReport, BackupTaskState, NodeSecrets, VolumeCopy};
+use icefield_api::{BackupReport, BackupTaskState, NodeSecrets, UnitFailures, VolumeCopy};
 use icefield_client::TracedGeneration;
 use icefield_plan::ReplicaId;
 use icefield_spec::Health;
@@ -10,6 +10,7 @@ use super::server_link::ServerLink;
 use super::{AgentLoop, RenderedFiles};
 use crate::closures::FetchedClosure;
 use crate::core::{CheckKind, CheckResult};
+use crate::driver_checks::DriverResults;
 use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
@@ -44,6 +45,8 @@ pub(crate) enum AgentEvent {
     ClosureFetched(FetchedClosure),
     /// A driver's preparation of a unit has succeeded or failed.
     UnitPrepared(PreparedUnit),
+    /// The sandbox drivers were tried.
+    DriversChecked(DriverResults),
     /// The volumes that exceed their sizes have changed.
     VolumesMeasured(Oversized),
     /// The firewall rules were updated, or the update failed.
@@ -69,6 +72,8 @@ pub(crate) struct HealthCheckEvent {
     pub(super) kind: CheckKind,
     pub(super) result: CheckResult,
     pub(super) health: Health,
+    /// The units that do not work, if this is the readiness check of a NixOS container.
+    pub(super) unit_failures: Option<Box<UnitFailures>>,
 }
 
 impl AgentLoop {
@@ -79,6 +84,7 @@ impl AgentLoop {
                 self.update_mesh();
                 self.update_network();
             }
+            AgentEvent::DriversChecked(results) => self.driver_results = results,
             AgentEvent::VolumesMeasured(oversized) => self.volume_scans.oversized = oversized,
             AgentEvent::FirewallChanged(state) => self.on_firewall_changed(state),
             AgentEvent::ResolvConfChanged(problem) => self.resolv_conf_problem = problem,

@@ -60,6 +60,7 @@ use crate::backups::dump::DumpLoads;
 use crate::backups::node_target::NodeTargetServer;
 use crate::core::{Action, InitialState, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
+use crate::driver_checks::DriverResults;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationSelector;
 use crate::log_sinks::LogSinks;
@@ -79,6 +80,7 @@ pub(crate) struct AgentLoop {
     state: NodeState,
     runs: Runs,
     launcher: Launcher,
+    driver_results: DriverResults,
     requirements: Requirements,
     renderer: Renderer,
     reloads: ReloadSchedule,
@@ -145,6 +147,7 @@ impl AgentLoop {
             generation,
             state: NodeState::new(config.timings.clone()),
             runs: Runs::new(&config, gate.clone()),
+            driver_results: DriverResults::initial(&launcher.drivers, config.checks_drivers),
             requirements: Requirements::new(&launcher.dirs),
             renderer: Renderer::new(config.templates.clone()),
             reloads: ReloadSchedule::default(),
@@ -392,7 +395,9 @@ impl AgentLoop {
             }
             Action::Stop { id } => self.runs.terminate(&id),
             Action::Kill { id } => self.runs.kill(&id),
-            Action::Probe { id, kind, health } => self.runs.check_health(&id, kind, health, &mut self.tasks),
+            Action::Probe { id, kind, health } => {
+                self.runs.check_health(&id, kind, health, self.state.is_healthy(&id), &mut self.tasks)
+            }
             Action::Remove { id } => {
                 let run = self.runs.remove(&id);
                 // The directory of a job's attempt stays.

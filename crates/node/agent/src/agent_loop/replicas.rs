@@ -131,16 +131,27 @@ impl AgentLoop {
 
     /// Fast path for another passing check of a healthy replica. Returns the time of the next check, or `None` for any other event.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
-        let AgentEvent::HealthChecked(HealthCheckEvent { id, run, kind, result: CheckResult::Passed, health }) = event
+        let AgentEvent::HealthChecked(HealthCheckEvent {
+            id,
+            run,
+            kind,
+            result: CheckResult::Passed,
+            health,
+            unit_failures,
+        }) = event
         else {
             return None;
         };
-        self.runs.get_by_run_id(id, *run)?;
+        self.runs.get_by_run_id(id, *run).filter(|run| run.unit_failures == *unit_failures)?;
         Some(self.monotonic_epoch + self.state.record_repeat_pass(id, *kind, health, self.now())?)
     }
 
-    pub(super) fn on_check_result(&mut self, HealthCheckEvent { id, run, kind, result, health }: HealthCheckEvent) {
-        if self.runs.get_by_run_id(&id, run).is_some() {
+    pub(super) fn on_check_result(&mut self, event: HealthCheckEvent) {
+        let HealthCheckEvent { id, run, kind, result, health, unit_failures } = event;
+        if let Some(run) = self.runs.get_by_run_id(&id, run) {
+            if kind == crate::core::CheckKind::Readiness {
+                run.unit_failures = unit_failures;
+            }
             self.state.on_event(&id, Event::Checked { kind, result, health }, self.now());
         }
     }

@@ -21,6 +21,8 @@ impl AgentLoop {
         let mut replicas = self.state.report(self.now());
         for (_, report) in &mut replicas {
             report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
+            let running = self.runs.get(&report.replica).filter(|run| run.process.is_some());
+            report.unit_failures = running.and_then(|run| run.unit_failures.clone());
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
             // The report carries the number of a quarantined generation, although the processes are those of an earlier one.
             if report.state == ReplicaState::Healthy
@@ -39,6 +41,7 @@ impl AgentLoop {
         );
         link.watch_gateways(self.demand_sources());
         link.publish(Report {
+            info: self.driver_results.info.clone(),
             link: self.network.link.clone(),
             network_error: self.network.error().cloned().map(Line::from),
             floating_ips: self.floating_ips.reports.clone(),

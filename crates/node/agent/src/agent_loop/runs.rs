@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
+use icefield_api::UnitFailures;
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
@@ -273,8 +274,15 @@ impl Runs {
         }
     }
 
-    /// Starts a health check of a replica.
-    pub(super) fn check_health(&self, id: &ReplicaId, kind: CheckKind, health: Health, tasks: &mut Tasks) {
+    /// Starts a health check of a replica, which `is_healthy` so far.
+    pub(super) fn check_health(
+        &self,
+        id: &ReplicaId,
+        kind: CheckKind,
+        health: Health,
+        is_healthy: bool,
+        tasks: &mut Tasks,
+    ) {
         let Some(run) = self.runs.get(id) else { return };
         let spec = &run.spec;
         let mut replica = CheckedReplica::new(Arc::clone(spec), Arc::clone(&self.authorities));
@@ -289,6 +297,7 @@ impl Runs {
             replica.enter = spec.sandbox.as_ref().map(|_| with("command"));
         }
         let id = id.clone();
+        let mut unit_failures = run.unit_failures.clone();
         let permit = self.gate.enter_for(spec, Activity::Check);
         tasks.spawn(async move {
             let _permit = permit.await;
@@ -296,15 +305,30 @@ impl Runs {
                 replica.secrets = spawn_blocking(move || process.variables(&names)).await.unwrap_or_default();
             }
             let mut result = CheckResult::Passed;
-            // A failed unit explains more than the closed port that follows from it.
             if checks_units {
-                result = check_units(&replica).await;
+                match check_units(&replica).await {
+                    Ok(failures) => unit_failures = failures,
+                    // Once it has booted, only its own checks decide about traffic.
+                    Err(_) if is_healthy => {}
+                    Err(reason) => result = CheckResult::Failed(reason),
+                }
             }
             if result == CheckResult::Passed {
                 let is_default = checks_units && health == *NixosContainer::unit_check();
                 result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
             }
-            AgentEvent::HealthChecked(HealthCheckEvent { id, run: replica.spec.run, kind, result, health })
+            // A failed unit explains more than the closed port that follows from it.
+            if let (true, Some(units), CheckResult::Failed(reason)) = (checks_units, &unit_failures, &mut result) {
+                *reason = format!("{units}; {reason}");
+            }
+            AgentEvent::HealthChecked(HealthCheckEvent {
+                id,
+                run: replica.spec.run,
+                kind,
+                result,
+                health,
+                unit_failures,
+            })
         });
     }
 
@@ -352,14 +376,19 @@ async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
     }
 }
 
-/// Checks that a NixOS container has booted, and that none of its units has failed.
-async fn check_units(replica: &CheckedReplica) -> CheckResult {
-    let CheckResult::Failed(reason) = run_check(NixosContainer::unit_check(), replica).await else {
-        return CheckResult::Passed;
-    };
-    // Until the container has booted, the reason is one of many errors of Podman.
-    let own = reason.find("failed units: ").or_else(|| reason.find("systemd is "));
-    CheckResult::Failed(own.map_or("systemd is booting, or does not respond", |start| &reason[start..]).to_owned())
+/// Returns the units of a NixOS container that do not work, or an error if it has not booted. `nix/container-init.sh` has the command.
+async fn check_units(replica: &CheckedReplica) -> Result<Option<Box<UnitFailures>>, String> {
+    let CheckResult::Failed(output) = run_check(NixosContainer::unit_check(), replica).await else { return Ok(None) };
+    if let Some((failed, restarting)) =
+        output.split_once("failed=").and_then(|(_, lists)| lists.split_once(";restarting="))
+    {
+        return Ok(Some(Box::new(UnitFailures { failed: failed.into(), restarting: restarting.into() })));
+    }
+    // Until the container has booted, the output is one of many errors of Podman.
+    Err(output
+        .find("systemd is ")
+        .map_or("systemd is booting, or does not respond", |start| &output[start..])
+        .to_owned())
 }
 
 /// Checks that all TCP ports accept connections. Many NixOS modules listen only on localhost by default.

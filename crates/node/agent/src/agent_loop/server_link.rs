@@ -24,11 +24,13 @@ use crate::backups::{BackupContext, BackupTasks};
 use crate::closures::ClosureFetcher;
 use crate::demand::{DemandSource, watch_demand};
 use crate::discovery::Discovery;
+use crate::driver_checks::check_drivers;
 use crate::exchange::Exchange;
 use crate::host::{FirewallReconciler, block_metadata_service, maintain_nameserver_entry};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::network::{NatDetector, NetworkReconciler, NetworkWatcher};
+use crate::replica::Launcher;
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationWatcher, Heartbeats, NodeWatcher, Report, Servers, refresh_server_list};
 use crate::{session, usage, volumes};
@@ -194,6 +196,10 @@ impl AgentLoop {
         }
         link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
         self.manage_host(&servers, &mut link);
+        if self.config.checks_drivers {
+            let Launcher { drivers, groups, .. } = &self.launcher;
+            link.spawn(check_drivers(Arc::clone(drivers), groups.clone(), self.system.switches(), events.clone()));
+        }
         self.start_backups(&servers);
         link.spawn(self.closure_fetcher(exchange).run(events));
         link.spawn(send_samples(Arc::clone(&self.collector), servers.clone()));

@@ -1,9 +1,10 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use icefield_api::SystemReport;
+use icefield_api::{SystemReport, SystemState};
 use icefield_runtime::time::Uptime;
-use tokio::sync::watch;
+use icefield_spec::StorePath;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
@@ -17,11 +18,25 @@ pub(super) struct NodeSystem {
     activation: Option<Activation>,
     input: watch::Sender<ActivationInput>,
     reports: Option<watch::Receiver<SystemReport>>,
+    /// The state and the running system in the last report.
+    last: (SystemState, Option<StorePath>),
+    switches: Arc<Notify>,
 }
 
 impl NodeSystem {
     pub(super) fn new(activation: Option<Activation>) -> Self {
-        Self { activation, input: watch::Sender::default(), reports: None }
+        Self {
+            activation,
+            input: watch::Sender::default(),
+            reports: None,
+            last: Default::default(),
+            switches: Arc::default(),
+        }
+    }
+
+    /// Returns what is notified after each switch of the system, also after one by hand.
+    pub(super) fn switches(&self) -> Arc<Notify> {
+        Arc::clone(&self.switches)
     }
 
     /// Starts the activation as one of `tasks`. `contact` is the time of the last contact with a server.
@@ -59,6 +74,13 @@ impl NodeSystem {
         if let Some(reports) = &mut self.reports
             && reports.changed().await.is_ok()
         {
+            let SystemReport { state, running, .. } = reports.borrow().clone();
+            let (last_state, last_running) = std::mem::replace(&mut self.last, (state, running.clone()));
+            let has_switched =
+                state != last_state && matches!(state, SystemState::Confirming | SystemState::RolledBack);
+            if has_switched || last_running.is_some() && last_running != running {
+                self.switches.notify_one();
+            }
             return;
         }
         pending().await

@@ -178,6 +178,7 @@ impl NodeState {
                 crash_loop: replica.is_crash_looping(),
                 active: replica.is_active(),
                 oversized_volume: None,
+                unit_failures: None,
                 load_error: None,
                 message: waiting_reason
                     .or_else(|| messages.get(id))

@@ -28,6 +28,8 @@ pub(crate) struct Run {
     /// The number of kill attempts.
     kill_attempts: u32,
     pub(crate) oom_kills: OomKills,
+    /// The units that did not work at the last readiness check, if it is a NixOS container.
+    pub(crate) unit_failures: Option<Box<icefield_api::UnitFailures>>,
 }
 
 /// OOM kills of individual processes in a run that kept running.
@@ -67,6 +69,7 @@ impl Run {
             template_revision: None,
             kill_attempts: 0,
             oom_kills,
+            unit_failures: None,
         }
     }
 

@@ -257,6 +257,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         archived_logs: LogRetention::default(),
         system: None,
         systemd: None,
+        checks_drivers: false,
         guests: Default::default(),
         dns: None,
         host: Default::default(),

@@ -48,6 +48,7 @@ const DRIVERS: &[&dyn Driver] = &[
 ///
 /// | step | method | process |
 /// |---|---|---|
+/// | check | [`check`](Self::check) at the start, and after a system switch | the agent |
 /// | prepare | [`prepare`](Self::prepare) once for a unit, [`build_spec`](Self::build_spec) for each run | the agent |
 /// | start | [`start`](Self::start) | a child of the replica's supervisor |
 /// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
@@ -66,6 +67,16 @@ pub trait Driver: Sync {
     /// True if the machine has what the driver needs: see [`Run::driver_requirements`].
     fn is_available(&self, _host: &DriverHost) -> bool {
         true
+    }
+
+    /// True if the driver's replicas are containers or virtual machines.
+    fn has_sandbox(&self) -> bool {
+        false
+    }
+
+    /// Runs a tiny workload in the way that replicas run, in these empty cgroups. It blocks.
+    fn check(&self, _host: &DriverHost, _groups: &[PathBuf]) -> io::Result<()> {
+        Ok(())
     }
 
     /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures are
@@ -197,6 +208,11 @@ impl Drivers {
     /// Returns the names that the agent reports to the scheduler.
     pub fn names(&self) -> Vec<String> {
         self.available.iter().map(|driver| driver.name().to_owned()).collect()
+    }
+
+    /// Returns the drivers that [`Driver::check`] can try.
+    pub fn with_sandbox(&self) -> impl Iterator<Item = &'static dyn Driver> {
+        self.available.iter().copied().filter(|driver| driver.has_sandbox())
     }
 
     /// Returns the driver for a unit, or says what the machine needs for it.

@@ -1,30 +1,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Name, Privilege, ReplicaIndex, Rules, ServiceName};
+use icefield_spec::{Name, ReplicaIndex, Rules, ServiceName, Unit};
 
 use super::Engine;
+use crate::demand::driver_of;
 use crate::{Host, Schedulability};
 
 impl Engine {
-    /// Pins the replicas of a daemon to nodes, by index. Every node that matches `rules`, has `driver` and allows all `privileges` gets
+    /// Pins the replicas of a daemon to nodes, by index. Every node that matches its rules and can run its unit gets
     /// one, regardless of free capacity.
     ///
     /// Replicas keep the nodes they are on, even lost ones. The other nodes, if they take replicas, get the lowest free
     /// indexes in the order of their names.
-    pub fn daemon_pins(
-        &self,
-        service: &ServiceName,
-        rules: &Rules,
-        driver: Option<&str>,
-        privileges: &[Privilege],
-    ) -> BTreeMap<ReplicaIndex, Name> {
+    pub fn daemon_pins(&self, service: &ServiceName, rules: &Rules, unit: &Unit) -> BTreeMap<ReplicaIndex, Name> {
+        let driver = driver_of(unit);
+        let systems = unit.run.systems();
+        let privileges = unit.privileges();
         let matches = |host: &Host| {
-            matches(host, rules)
+            rules.admits(&host.labels, &host.taints)
                 && driver.is_none_or(|driver| host.has_driver(driver))
+                && systems.as_ref().is_none_or(|systems| host.has_system(systems))
                 && privileges.iter().all(|privilege| host.allows(privilege))
         };
         let keeps = |host: &Host| host.schedulability != Schedulability::Evicting && matches(host);
-        let takes = |host: &Host| host.schedulability == Schedulability::Ready && matches(host);
+        let takes = |host: &Host| {
+            host.schedulability == Schedulability::Ready
+                && matches(host)
+                && driver.is_none_or(|driver| !host.unproven_drivers.contains(driver))
+        };
         let mut pins = BTreeMap::new();
         let mut served = BTreeSet::new();
         for (index, assignment) in self.current.service(service.as_str()) {
@@ -45,22 +48,20 @@ impl Engine {
     }
 }
 
-fn matches(host: &Host, rules: &Rules) -> bool {
-    let value = |label: &String| host.labels.get(label).map(String::as_str);
-    rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
-        && host.taints.iter().all(|taint| rules.tolerate.contains(taint))
-}
-
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Condition, Rules};
+    use icefield_spec::{Bytes, Condition, Cpu, Rules, Run, Unit};
 
     use crate::Schedulability;
     use crate::examples::three;
     use crate::fleet::{Fleet, name};
 
     fn pins(fleet: &Fleet, rules: &Rules) -> String {
-        let pins = fleet.engine().daemon_pins(&name("log"), rules, None, &[]);
+        let pins = fleet.engine().daemon_pins(
+            &name("log"),
+            rules,
+            &Unit::new(Run::Gateway {}, Cpu::default(), Bytes::default()),
+        );
         pins.iter().map(|(index, node)| format!("{index} on {node}")).collect::<Vec<_>>().join(", ")
     }
 

@@ -102,6 +102,7 @@ pub(crate) fn demand(replicas: u32) -> Demand {
         rules: Rules::default(),
         one_per_node: false,
         driver: None,
+        systems: None,
         privileges: Vec::new(),
         priority: 0,
         namespace: None,

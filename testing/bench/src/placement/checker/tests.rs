@@ -36,6 +36,7 @@ fn demand(revision: &str, replicas: u32) -> Demand {
         rules: icefield_spec::Rules::default(),
         one_per_node: false,
         driver: None,
+        systems: None,
         privileges: Vec::new(),
         priority: 0,
         namespace: None,

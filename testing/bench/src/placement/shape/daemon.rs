@@ -1,7 +1,5 @@
 //! Services with one replica on each node. There are as many services as the number of replicas requires.
 
-use icefield_placement::Demand;
-
 use super::basic;
 use crate::placement::fleet::{name, service};
 use crate::placement::run::ShapeRun;
@@ -18,7 +16,7 @@ pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     for number in 0..services {
         let mut service = service(number, 0, basic::CPU, basic::MEMORY);
         service.daemon = true;
-        engine.set_daemon(&name("daemon", number), Demand::whole(&service));
+        engine.set_daemon(&name("daemon", number), &service);
     }
     engine.solve();
     let timings = engine.take_timings();

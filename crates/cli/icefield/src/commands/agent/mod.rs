@@ -141,6 +141,9 @@ pub(crate) struct AgentArgs {
     guests: GuestArgs,
     #[command(flatten)]
     clock: ClockArgs,
+    /// Offer the sandbox drivers without trying them
+    #[arg(long, hide = true, env = "ICEFIELD_NO_DRIVER_CHECKS")]
+    no_driver_checks: bool,
     /// The token file of a local plain HTTP cluster
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
@@ -219,6 +222,8 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         archived_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
         system,
         systemd,
+        // A development cluster shows the error of a replica itself, and must start at once.
+        checks_drivers: !is_local && !arguments.no_driver_checks,
         guests: arguments.guests.config(),
         metrics: arguments.metrics,
         clock: Some(arguments.clock.config()),

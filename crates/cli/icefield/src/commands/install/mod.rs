@@ -152,11 +152,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     };
     if steps.is_empty() && hosting.is_none() {
         output::line(&format!("{} {name} is already {roles}", style("✓").green()))?;
-        return if arguments.new_cluster && !arguments.dry_run {
-            take_admin_token(&shell, &installation).map(|()| 0)
-        } else {
-            Ok(0)
-        };
+        if arguments.dry_run {
+            return Ok(0);
+        }
+        if arguments.new_cluster {
+            take_admin_token(&shell, &installation)?;
+        }
+        return check_drivers(&shell, &installation).map(|()| 0);
     }
     let verb = if is_repeated { "be" } else { "become" };
     output::line(&format!("{place} will {verb} {roles} of {of}, as {name} at {address}:"))?;
@@ -199,6 +201,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     if arguments.new_cluster {
         take_admin_token(&shell, &installation)?;
     }
+    check_drivers(&shell, &installation)?;
     if let Some(hosting) = hosting {
         hosting.establish(&installation, &survey)?;
     }
@@ -470,6 +473,30 @@ impl InstallArgs {
             None => connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL)),
         }
     }
+}
+
+/// Reports whether a node can run the containers and virtual machines that it has the programs for.
+fn check_drivers(shell: &Shell, Installation { name, agent, .. }: &Installation) -> Result<(), CommandError> {
+    if !agent {
+        return Ok(());
+    }
+    let info = Installation::await_driver_checks(shell)
+        .map_err(|error| CommandError::caused_by(format!("cannot check the drivers of {name}"), &error))?;
+    let causes: Vec<String> = info.failed_drivers().map(|(driver, cause)| format!("{driver}: {cause}")).collect();
+    if !causes.is_empty() {
+        let error = CommandError::new(format!("{name} has joined, but fails to run a test workload"));
+        let error = causes.into_iter().fold(error, CommandError::cause);
+        return Err(error.hint("repair it, run `systemctl restart icefield-agent` there, and repeat this command"));
+    }
+    let drivers: Vec<&str> = info.driver_checks.keys().map(|driver| driver.as_str()).collect();
+    if drivers.is_empty() {
+        return Ok(());
+    }
+    output::line(&format!(
+        "{} {name} has run a test workload with each driver: {}",
+        style("✓").green(),
+        drivers.join(", ")
+    ))
 }
 
 /// Returns true if `bundle` has the CA that `token` names.

@@ -100,7 +100,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
                 }
                 output::json(&response)?;
             } else {
-                let table = if *clocks { render::clocks } else { render::nodes };
+                let table = if *clocks { render::clocks } else { render::node_list };
                 output::print(&table(&status.nodes, &status.conditions))?;
                 connect::warn_if_stale(status.stale.as_ref());
             }

@@ -56,7 +56,8 @@ impl RolloutView<'_> {
             return None;
         }
         if advanced && self.record.rollout.state == RolloutState::Progressing {
-            let early = self.missing_driver(replica).or_else(|| self.crashes(replica));
+            let early =
+                self.missing_driver(replica).or_else(|| self.crashes(replica)).or_else(|| self.failed_units(replica));
             if early.is_some() {
                 return early;
             }
@@ -74,6 +75,15 @@ impl RolloutView<'_> {
         let node = &assignment.node;
         let has = self.state.nodes.get(node)?.drivers.iter().any(|driver| driver == kind);
         (!has).then(|| format!("{} cannot start on {node}: its agent has no driver for {kind}", replica.id))
+    }
+
+    /// Returns the reason if systemd has given up on a unit of a new revision. Waiting would not help.
+    fn failed_units(&self, replica: &ReplicaView<'_>) -> Option<String> {
+        let units = replica.unit_failures().filter(|units| !units.failed.is_empty())?;
+        let is_retried = self.record.rollout.from.is_none() && self.decided(replica) < self.record.rollout.started;
+        let is_untried = self.record.good != Some(self.record.target);
+        let node = &replica.assignment?.node;
+        (is_untried && !is_retried).then(|| format!("{} on {node} has {units}", replica.id))
     }
 
     /// Returns the reason if `replica` has taken longer than one step may take.
@@ -98,6 +108,7 @@ impl RolloutView<'_> {
                     None => "its agent has not applied the new revision".to_owned(),
                 }
             }
+            Some(_) if let Some(units) = replica.unit_failures() => units.to_string(),
             Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),
             Some(report) => match &report.message {
                 Some(message) => format!("{}: {message}", report.state),
@@ -150,7 +161,8 @@ impl RolloutView<'_> {
             return None;
         }
         let failed_before = |replica: &&ReplicaView<'_>| {
-            let is_failed = replica.report.is_some_and(|report| report.state == ReplicaState::Failed);
+            let is_failed = replica.report.is_some_and(|report| report.state == ReplicaState::Failed)
+                || replica.unit_failures().is_some() && self.record.good != Some(self.record.target);
             is_failed && self.is_new(replica) && self.decided(replica) < rollout.started
         };
         self.own.iter().chain(&self.surge).chain(&self.green).find(failed_before).map(|replica| replica.id.index)

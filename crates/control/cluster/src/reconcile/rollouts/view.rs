@@ -60,16 +60,23 @@ impl<'a> RolloutView<'a> {
         if record.rollout.is_over() {
             return None;
         }
+        // A rollback and a restart lead to a revision that has worked.
+        let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
         let view = |healthy_for| {
-            let replica = |index| ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
+            let replica = |index| {
+                let mut view = ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), healthy_for, now);
+                // It gets traffic, but does not prove a revision.
+                if is_untried && view.health == ReplicaHealth::Ready && view.unit_failures().is_some() {
+                    view.health = ReplicaHealth::Healthy;
+                }
+                view
+            };
             let own = wanted.own(name, service, record).into_iter().map(replica).collect();
             let surge = record.rollout.surge.iter().copied().map(replica).collect();
             let green = record.rollout.green.iter().copied().map(replica).collect();
             Self { state, seen, wanted, name, service, record, own, surge, green, healthy_for, now }
         };
         let Update { healthy_for, first_healthy_for, .. } = service.update;
-        // A rollback and a restart lead to a revision that has worked.
-        let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
         if is_untried && first_healthy_for > healthy_for {
             let strict = view(first_healthy_for);
             if !strict

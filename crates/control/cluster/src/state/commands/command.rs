@@ -117,6 +117,9 @@ pub enum Command {
         capacity: Capacity,
         /// The agent's drivers.
         drivers: Vec<String>,
+        /// The node's software and architecture.
+        #[serde(default, skip_serializing_if = "icefield_api::NodeInfo::is_empty")]
+        info: Arc<icefield_api::NodeInfo>,
         /// The time when the agent was started, by its own clock.
         started: Timestamp,
     },

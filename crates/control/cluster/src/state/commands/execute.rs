@@ -162,8 +162,8 @@ impl State {
             Command::RevertEvacuation { at, seen, node, changes } => {
                 self.revert_evacuation(version, (at, seen), node, changes)
             }
-            Command::Register { at, node, address, api, link, capacity, drivers, started } => {
-                let facts = register::NodeFacts { address, api, link, capacity, drivers, started };
+            Command::Register { at, node, address, api, link, capacity, drivers, info, started } => {
+                let facts = register::NodeFacts { address, api, link, capacity, drivers, info, started };
                 Ok(self.register(at, node, facts))
             }
             Command::Lease { at, node, lost, reason } => self.lease(at, &node, lost, &reason),

@@ -60,7 +60,8 @@ impl State {
         let replicas = self.placed.on_node(node.as_str()).map(|(replica, assignment)| (replica.clone(), assignment));
         let replicas = replicas.filter(|(replica, _)| !self.is_stopped_for_restore(replica));
         if let Some(declared) = spec.fleet_node(node.as_str()) {
-            return Some(node_config(&fleet, &declared, replicas));
+            let system = declared.machine.actual_system(&record.info.system).to_owned();
+            return Some(NodeConfig { system, ..node_config(&fleet, &declared, replicas) });
         }
         // A node that is no longer declared must stop its replicas. One that was never declared is left alone.
         record.hash?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_api::{Capacity, NodeAction};
+use icefield_api::{Capacity, NodeAction, NodeInfo};
 use icefield_pki::Identity;
 use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
 use icefield_spec::{Name, Timestamp};
@@ -31,6 +31,9 @@ pub struct NodeRecord {
     pub capacity: Capacity,
     /// The agent's drivers.
     pub drivers: Vec<String>,
+    /// The node's software and architecture.
+    #[serde(default, skip_serializing_if = "NodeInfo::is_empty")]
+    pub info: Arc<NodeInfo>,
     /// The time when the agent was started, by its own clock.
     pub started: Timestamp,
     /// True if the node was declared lost.

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use icefield_api::Capacity;
+use icefield_api::{Capacity, NodeInfo};
 use icefield_plan::{GenerationNumber, NodeLink};
 use icefield_spec::{FleetNode, Machine, Name, Size, Timestamp};
 
@@ -15,6 +16,7 @@ pub(in crate::state) struct NodeFacts {
     pub(in crate::state) link: NodeLink,
     pub(in crate::state) capacity: Capacity,
     pub(in crate::state) drivers: Vec<String>,
+    pub(in crate::state) info: Arc<NodeInfo>,
     pub(in crate::state) started: Timestamp,
 }
 
@@ -31,7 +33,7 @@ impl State {
 
     /// Records the facts of a node.
     pub(in crate::state) fn register(&mut self, at: Timestamp, node: Name, facts: NodeFacts) -> Effect {
-        let NodeFacts { address, api, link, capacity, drivers, started } = facts;
+        let NodeFacts { address, api, link, capacity, drivers, info, started } = facts;
         let event = match self.nodes.get_mut(&node) {
             None => {
                 let record = NodeRecord {
@@ -39,6 +41,7 @@ impl State {
                     api,
                     capacity,
                     drivers,
+                    info,
                     started,
                     link,
                     subnet: None,
@@ -60,9 +63,12 @@ impl State {
                     && record.api == api
                     && record.link == link
                     && record.capacity == capacity
-                    && record.drivers == drivers;
+                    && record.drivers == drivers
+                    && record.info.system == info.system;
+                let has_other_info = std::mem::replace(&mut record.info, Arc::clone(&info)) != info;
                 if same && !again && record.started == started {
-                    return Effect::Nothing;
+                    // The results of driver checks follow each start. A failed one is a condition, and needs no event.
+                    return if has_other_info { Effect::Basis } else { Effect::Nothing };
                 }
                 let moved = record.address != address;
                 // A lost node is not back yet: its replicas must be known first.
@@ -114,6 +120,15 @@ mod tests {
         assert_eq!(sample.generation("n1"), 2);
         assert_eq!(sample.state.node_config(&name("n1")).unwrap().config.address, "10.9.9.9");
         assert_eq!(sample.last_message(), "address changed to 10.9.9.9");
+    }
+
+    #[test]
+    fn a_node_gets_the_images_and_closures_of_the_architecture_that_it_reports() {
+        let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
+        let mut heartbeat = crate::observe::sample::heartbeat(Vec::new());
+        heartbeat.info.system = "aarch64-linux".into();
+        sample.done(crate::observe::registration(&sample.state, &name("n1"), &heartbeat, time(1)).unwrap());
+        assert_eq!(sample.state.node_config(&name("n1")).unwrap().config.system, "aarch64-linux");
     }
 
     #[test]

@@ -8,9 +8,11 @@
 //! - `run` is the monitor's work. `pod`, `environment` and `streams` handle single containers for it.
 //! - `mounts` has the options for mounts; `mount_setup` prepares their sources before the first container starts, using `idmap`.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
+//! - `check` proves that the machine can run a container.
 //! - `enter` does tasks in a running container.
 //! - `nixos` and `terminal` have what a container with its own systemd needs besides.
 
+mod check;
 mod enter;
 mod environment;
 mod hook;
@@ -28,6 +30,7 @@ mod terminal;
 
 use std::fs;
 use std::io;
+use std::path::PathBuf;
 
 use icefield_spec::{Image, Run, Unit};
 use rustix::process::geteuid;
@@ -67,6 +70,14 @@ impl Driver for ContainerDriver {
     fn is_available(&self, host: &DriverHost) -> bool {
         // Only root can delegate a cgroup to a container.
         host.has_tools(&["podman"]) && (*self == Self::Application || host.has_nix() && geteuid().is_root())
+    }
+
+    fn has_sandbox(&self) -> bool {
+        true
+    }
+
+    fn check(&self, host: &DriverHost, groups: &[PathBuf]) -> io::Result<()> {
+        check::run_tiny_container(host, groups, *self == Self::Nixos)
     }
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {

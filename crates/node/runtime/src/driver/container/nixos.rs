@@ -21,13 +21,13 @@ use crate::driver::{DriverHost, Launch, built_closure};
 /// The maximum number of store paths in a container's closure. Each needs a bind mount and a Podman argument.
 const MAX_PATHS: usize = 5_000;
 
-const OPTIONS: [&str; 9] = [
+pub(super) const OPTIONS: [&str; 9] = [
     "--cgroupns=private",
     "--tmpfs=/run:rw,exec,mode=755",
     "--no-hosts",
-    // These count only in its user namespace. With NET_ADMIN or NET_RAW, it could take another replica's address.
+    // These count only in its user namespace. `PrivateNetwork=` needs NET_ADMIN; the node drops packets with forged addresses.
     "--cap-drop=all",
-    "--cap-add=CHOWN,DAC_OVERRIDE,DAC_READ_SEARCH,FOWNER,FSETID,IPC_LOCK,IPC_OWNER,KILL,MKNOD,NET_BIND_SERVICE",
+    "--cap-add=CHOWN,DAC_OVERRIDE,DAC_READ_SEARCH,FOWNER,FSETID,IPC_LOCK,IPC_OWNER,KILL,MKNOD,NET_ADMIN,NET_BIND_SERVICE,NET_RAW",
     "--cap-add=SETFCAP,SETGID,SETPCAP,SETUID,SYS_ADMIN,SYS_BOOT,SYS_CHROOT,SYS_NICE,SYS_PTRACE,SYS_RESOURCE",
     // The sandboxes of units mount file systems, and the kernel refuses a new /proc while parts of the old one are masked.
     "--security-opt=apparmor=unconfined",

@@ -35,12 +35,17 @@ fn mapped_root(launch: &Launch<'_>) -> Option<u32> {
     launch.account.map(|account| account.uid).filter(|uid| ContainerIds::HOST_ID_RANGE.contains(uid))
 }
 
+/// Returns the options for a user namespace whose root has the host ID `root`.
+pub(super) fn user_namespace(root: u32) -> [String; 2] {
+    ["uid", "gid"].map(|id| format!("--{id}map=0:{root}:{}", ContainerIds::SIZE))
+}
+
 /// Returns the options of the replica's first container, which configure its user, UTS, IPC and network namespaces.
 pub(super) fn create_namespaces(launch: &Launch<'_>) -> Vec<String> {
     let container = launch.unit.run.containers().next();
     let mut options = vec![format!("--hostname={}", host_name(launch))];
     if let Some(root) = mapped_root(launch) {
-        options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{root}:{}", ContainerIds::SIZE)));
+        options.extend(user_namespace(root));
     }
     let Some(container) = container else { return options };
     options.extend(container.options.shm_size.map(|size| format!("--shm-size={}", size.get())));

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::process::Command;
 use std::task::Poll;
 
 use icefield_cgroup::{cgroups_with_descendants, max_tasks, oom_kills, path_for_runtime, prepare_for_runtime};
-use icefield_spec::StopTarget;
+use icefield_spec::{Bytes, StopTarget};
 use rustix::process::{Pid, Signal, pidfd_send_signal};
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
@@ -151,7 +152,10 @@ impl<'a> Pod<'a> {
         command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
         command.arg("--conmon-pidfile").arg(self.dirs.root().join(CONMON_PID));
         command.arg("--pidfile").arg(self.dirs.root().join(INIT_PID));
-        command.args(network_options).args(limit_options(self.spec)).args(&container.options);
+        command
+            .args(network_options)
+            .args(limit_options(&self.spec.groups, self.spec.max_memory()))
+            .args(&container.options);
         self.variables.add_options(&mut command, container)?;
         Ok(command)
     }
@@ -258,7 +262,7 @@ fn count_oom_kills(spec: &LaunchSpec) -> u64 {
 }
 
 /// Extracts the user-relevant part of a Podman error.
-fn reason(line: &str) -> String {
+pub(super) fn reason(line: &str) -> String {
     let line = line.trim_start_matches("Error: ");
     let line = line.rsplit_once("unable to start container process: ").map_or(line, |(_, cause)| cause);
     let line = line.trim_start_matches("error during container init: ");
@@ -266,11 +270,12 @@ fn reason(line: &str) -> String {
     format!("cannot start the container: {}", line.trim_start_matches("exec: "))
 }
 
-fn limit_options(spec: &LaunchSpec) -> Vec<String> {
-    let Some(parent) = path_for_runtime(&spec.groups) else { return Vec::new() };
+pub(super) fn limit_options(groups: &[PathBuf], memory: Option<Bytes>) -> Vec<String> {
+    // Podman has a default limit, and crun fails on it in a cgroup without controllers, such as in many LXC guests.
+    let Some(parent) = path_for_runtime(groups) else { return vec!["--pids-limit=0".to_owned()] };
     // The replica's cgroup includes overhead for Podman, so the container's own cgroup needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
-    options.extend(spec.max_memory().map(|limit| format!("--memory={}", limit.get())));
+    options.extend(memory.map(|limit| format!("--memory={}", limit.get())));
     options.extend(max_tasks().map(|tasks| format!("--pids-limit={tasks}")));
     options
 }

@@ -180,7 +180,7 @@ fn pause_run(launch: &Launch<'_>, podman: &Podman) -> Result<ContainerRun, Start
     })
 }
 
-fn empty_root(podman: &Podman) -> Vec<String> {
+pub(super) fn empty_root(podman: &Podman) -> Vec<String> {
     vec!["--rootfs".into(), format!("{}:O", podman.directory.join("empty").display())]
 }
 

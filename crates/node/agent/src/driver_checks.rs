@@ -1,0 +1,145 @@
+//! Finds out what the node offers: its tools, and whether its sandbox drivers work.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use icefield_api::{DriverCheck, Line, NodeInfo};
+use icefield_cgroup::Cgroups;
+use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::driver::{Driver, DriverHost, Drivers};
+use icefield_runtime::time::Uptime;
+use icefield_spec::{Bytes, Cpu};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use crate::agent_loop::AgentEvent;
+
+/// The programs that operators compare between nodes.
+const TOOLS: [&str; 10] = [
+    "podman",
+    "crun",
+    "runc",
+    "nix",
+    "restic",
+    "nft",
+    "wg",
+    "qemu-system-x86_64",
+    "qemu-system-aarch64",
+    "firecracker",
+];
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delays before a failed driver is tried again. The last one repeats.
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(8), Duration::from_secs(60)];
+
+/// The result of one round of checks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DriverResults {
+    /// The node's information, with the results.
+    pub info: NodeInfo,
+    /// The time when the round began; [`Uptime::START`] before the first.
+    pub began: Uptime,
+    /// True if the failures have lasted through the quick retries.
+    pub is_final: bool,
+}
+
+impl DriverResults {
+    /// Returns what is known without running a program. `will_check` is true if [`check_drivers`] follows.
+    pub(crate) fn initial(drivers: &Drivers, will_check: bool) -> Self {
+        let checked = drivers.with_sandbox().filter(|_| will_check);
+        let info = NodeInfo {
+            version: env!("CARGO_PKG_VERSION").into(),
+            system: format!("{}-linux", std::env::consts::ARCH).into(),
+            tools: installed_tools(&drivers.host).map(Line::from).collect(),
+            driver_checks: checked
+                .filter_map(|driver| Some((driver.name().parse().ok()?, DriverCheck::Pending)))
+                .collect(),
+        };
+        Self { info, began: Uptime::START, is_final: false }
+    }
+}
+
+fn installed_tools(host: &DriverHost) -> impl Iterator<Item = &'static str> {
+    TOOLS.into_iter().filter(|name| host.tool(name).is_ok())
+}
+
+/// Tries the drivers now, whenever `requests` is notified, and while any of them fails.
+pub(crate) async fn check_drivers(
+    drivers: Arc<Drivers>,
+    groups: Cgroups,
+    requests: Arc<Notify>,
+    events: mpsc::UnboundedSender<AgentEvent>,
+) {
+    let mut info = DriverResults::initial(&drivers, true).info;
+    let mut retries = 0;
+    loop {
+        let began = Uptime::now();
+        for driver in drivers.with_sandbox() {
+            let Some((_, state)) = info.driver_checks.iter_mut().find(|(name, _)| name.as_str() == driver.name())
+            else {
+                continue;
+            };
+            if retries > 0 && *state == DriverCheck::Passed {
+                continue;
+            }
+            match check(driver, &drivers, &groups).await {
+                Ok(()) => *state = DriverCheck::Passed,
+                // Causes contain random IDs, and each new one would be a write to the cluster's state.
+                Err(_) if retries > 0 => {}
+                Err(error) => {
+                    tracing::warn!(driver = driver.name(), %error, "the driver fails its check");
+                    *state = DriverCheck::Failed(error.to_string().into());
+                }
+            }
+        }
+        if retries == 0 {
+            info.tools.clear();
+            for name in installed_tools(&drivers.host) {
+                info.tools.push(with_version(&drivers.host, name).await.into());
+            }
+        }
+        if let Err(error) =
+            record::write(&drivers.host.dirs.root().join(NodeInfo::FILE_NAME), &info, Durability::ThisBoot)
+        {
+            tracing::warn!(%error, "cannot record the driver checks");
+        }
+        let last = RETRY_DELAYS.len() - 1;
+        let results = DriverResults { info: info.clone(), began, is_final: retries >= last };
+        if events.send(AgentEvent::DriversChecked(results)).is_err() {
+            return;
+        }
+        tokio::select! {
+            () = requests.notified() => retries = 0,
+            () = sleep(RETRY_DELAYS[retries.min(last)]), if info.failed_drivers().next().is_some() => retries += 1,
+        }
+    }
+}
+
+/// Runs a driver's check on a detached thread, which does not delay the agent's exit.
+async fn check(driver: &'static dyn Driver, drivers: &Arc<Drivers>, groups: &Cgroups) -> std::io::Result<()> {
+    // A replica runs without limits if they cannot be set, too.
+    let groups =
+        groups.create("driver.check", Cpu::from_millis(1_000), Some(Bytes::new(512 << 20))).unwrap_or_default();
+    let drivers = Arc::clone(drivers);
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new().spawn(move || {
+        let checked = driver.check(&drivers.host, &groups);
+        Cgroups::remove(&groups);
+        sender.send(checked)
+    })?;
+    result.await.map_err(std::io::Error::other)?
+}
+
+/// Returns the name of a tool, followed by its version if it tells that.
+async fn with_version(host: &DriverHost, name: &str) -> String {
+    let mut command = tokio::process::Command::new(name);
+    command.arg(if name == "restic" { "version" } else { "--version" });
+    command.env_clear().env("PATH", &host.tool_path).stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(VERSION_TIMEOUT, command.output()).await.ok().and_then(Result::ok);
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let mut words = text.split_whitespace().map(|word| word.trim_start_matches('v'));
+    match words.find(|word| word.starts_with(|first: char| first.is_ascii_digit())) {
+        Some(version) => format!("{name} {version:.20}"),
+        None => name.to_owned(),
+    }
+}
