@@ -1,6 +1,6 @@
 # The module that Icefield adds to every base: the agent, which finds its node's identity at run time.
 {
-  # `{ path, system }` of the `icefield` binary that builds the base.
+  # `{ path, system, version }` of the `icefield` binary that builds the base.
   program,
   # The format of the image that its nodes boot from, or null.
   format,
@@ -21,7 +21,8 @@ let
 
   # A dynamically linked binary is patched to use this system's libraries.
   package = pkgs.stdenv.mkDerivation {
-    name = "icefield";
+    # `plan` compares the versions in the names of store paths.
+    name = "icefield-${program.version}";
     src =
       lib.throwIf (program.system != null && program.system != system)
         "this icefield runs on ${program.system}, not on ${system}: import nixosModules.default of Icefield's flake, or set services.icefield.package"

@@ -154,6 +154,11 @@ let
 
   containerTools = lib.optional cfg.agent.containers config.virtualisation.podman.package;
 
+  drivers =
+    lib.optionals cfg.agent.containers [ "container" "nixos" ]
+    ++ lib.optional cfg.agent.virtualMachines "microvm-qemu"
+    ++ lib.optional (cfg.agent.containers && cfg.agent.virtualMachines) "container-qemu";
+
   # It runs as root to sandbox builds in namespaces, under unprivileged users.
   git =
     unit "git" "git serve"
@@ -320,6 +325,8 @@ in
     ];
 
     environment.systemPackages = [ cfg.package ];
+    # `plan` counts on these before a node runs the system.
+    system.systemBuilderCommands = mkIf cfg.agent.enable "echo ${toString drivers} > $out/icefield-drivers";
     virtualisation.containers.enable = mkIf (cfg.agent.enable && cfg.agent.containers) (lib.mkDefault true);
 
     users.groups.icefield-server = { };

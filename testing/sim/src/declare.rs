@@ -1,6 +1,6 @@
 use icefield_spec::{
-    Base, Bytes, Condition, Cpu, Dependency, Job, Machine, Millis, Name, Node, Port, Revision, Rules, Run,
-    SecretVersion, Service, ServiceName, Share, Spec, Spread, StorePath, Strategy, Unit, Update, Volume, Wait,
+    Base, Bytes, Condition, Cpu, Dependency, Job, Machine, Millis, Name, Node, Port, RebootPolicy, Revision, Rules,
+    Run, SecretVersion, Service, ServiceName, Share, Spec, Spread, StorePath, Strategy, Unit, Update, Volume, Wait,
 };
 
 use crate::rng::Rng;
@@ -145,7 +145,7 @@ impl SpecVariant {
             reboot,
             ..Base::default()
         };
-        [base(0, switched, false), base(1, restarted, true)]
+        [base(0, switched, RebootPolicy::Auto), base(1, restarted, RebootPolicy::Always)]
     }
 }
 

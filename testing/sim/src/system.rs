@@ -101,7 +101,7 @@ impl System {
         match self.state {
             SystemState::Fetching if is("stuck") || age < FETCH => {}
             SystemState::Fetching if is("gone") => self.end(SystemState::Failed, "no cache has it", now),
-            SystemState::Fetching if wanted.reboot => self.turn(SystemState::NeedsReboot, now),
+            SystemState::Fetching if wanted.reboot.reboots(false) => self.turn(SystemState::NeedsReboot, now),
             SystemState::Fetching => self.leave(&wanted, healthy, SystemState::Switching, now),
             SystemState::NeedsReboot if wanted.drained => {
                 self.leave(&wanted, healthy, SystemState::Rebooting, now);
@@ -201,6 +201,7 @@ impl System {
     pub(crate) fn report(&self) -> SystemReport {
         let is_begun = matches!(self.state, SystemState::Switching | SystemState::Confirming);
         SystemReport {
+            last_failure: None,
             state: if is_begun && !self.honest { SystemState::Active } else { self.state },
             system: self.wanted.as_ref().map(|wanted| wanted.path.clone()),
             requested_at: self.wanted.as_ref().map_or(Timestamp::EPOCH, |wanted| wanted.requested_at),
@@ -249,7 +250,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use icefield_plan::{NODE_CONFIG_SCHEMA, NodeConfig};
-    use icefield_spec::Millis;
+    use icefield_spec::{Millis, RebootPolicy};
 
     use super::*;
 
@@ -260,7 +261,7 @@ mod tests {
         let wanted = PlannedSystem {
             path: declare::system(version),
             requested_at: Timestamp::from_millis(1),
-            reboot,
+            reboot: if reboot { RebootPolicy::Always } else { RebootPolicy::Auto },
             drained: true,
             healthy_for: Millis::new(400),
             confirm: Millis::new(3_000),

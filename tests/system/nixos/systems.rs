@@ -48,7 +48,12 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     };
 
     declare(&cluster, r#"htop = package "htop-3.3";"#);
-    environment.ok(["apply", "shop", "--yes"]);
+    environment.write(
+        "shop/icefield.star",
+        &format!("{FILE}base('broken', modules = [nix_text('broken', '[')])\nnode('n3', base = 'broken')"),
+    );
+    environment.ok(["apply", "shop", "--yes", "--only", "base/std"]);
+    environment.write("shop/icefield.star", FILE);
     assert_eq!(installed(), ["htop-3.3"; 2]);
     let first = fs::read_link(environment.path("n1-run/current-system")).unwrap();
 

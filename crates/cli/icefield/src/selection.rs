@@ -2,28 +2,30 @@ use std::collections::BTreeSet;
 
 use icefield_api::PlanReport;
 use icefield_api::operations::GetCaller;
-use icefield_build::packages;
+use icefield_build::{Scope, packages};
 use icefield_command::CommandError;
-use icefield_spec::{Revision, ServiceName, Spec, nearest};
+use icefield_command::rollout::selected_base;
+use icefield_spec::{Base, Revision, ServiceName, Spec, nearest};
 
-use crate::args::build::{BuildArgs, build_services};
+use crate::args::build::BuildArgs;
 use crate::args::builders::BuildersArgs;
 use crate::args::{ClusterArgs, SourceArgs};
+use crate::build_view::BuildView;
 use crate::source::Source;
 use crate::{connect, output};
 
-/// The applied spec, with the services selected by `--only` taken from a file.
+/// The applied spec, with the services, jobs and bases selected by `--only` taken from a file.
 #[derive(Debug)]
 pub(crate) struct Selection {
     pub(crate) spec: Spec,
-    /// The revision of the applied spec that it is based on.
-    base: Revision,
+    /// The revision of the applied spec that it is based on, if there is one.
+    base: Option<Revision>,
     /// The names of unselected items that differ between the file and the cluster.
     untouched: Vec<String>,
 }
 
 impl Selection {
-    /// Loads a file, takes the services and jobs `names` from it, and builds them.
+    /// Loads a file, takes `names` from it, and builds them.
     ///
     /// # Errors
     /// The file is not valid or a build fails, nothing is applied yet, or neither the file nor the cluster has one of `names`.
@@ -44,9 +46,17 @@ impl Selection {
             return Err(CommandError::new("--only must read the whole spec, and your token is limited to namespaces")
                 .hint("apply your team's own stack: `icefield apply -s TEAM FILE`"));
         }
-        let applied = runtime.block_on(client.spec())?.ok_or_else(|| {
-            CommandError::new("--only needs an applied spec, and the cluster has none").hint("omit --only")
-        })?;
+        let applied = runtime.block_on(client.spec())?;
+        let base = applied.as_ref().map(Spec::revision);
+        let applied = match applied {
+            Some(applied) => applied,
+            None if names.iter().all(|name| selected_base(name).is_some()) => untouched_machines(&file),
+            None => {
+                return Err(
+                    CommandError::new("--only needs an applied spec, and the cluster has none").hint("omit --only")
+                );
+            }
+        };
         for name in names {
             check_known(name, &applied, &file)?;
         }
@@ -54,12 +64,13 @@ impl Selection {
             return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
                 .hint(format!("change that stack with `icefield apply -s {owner} FILE`")));
         }
-        let base = applied.revision();
         let applied = applied.into_stack(None);
         let untouched = untouched(&applied, &file, names);
         let mut spec = merged(applied, file, names);
         // The applied spec is already built.
-        build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
+        let bases = names.iter().any(|name| selected_base(name).is_some()) && !connect::is_dev_cluster(&client);
+        let scope = Scope { directory: source.directory(), bases };
+        build.for_nodes(builders, cluster, &spec)?.build(&mut spec, &scope, &BuildView::new(build.logs))?;
         Ok(Self { spec, base, untouched })
     }
 
@@ -78,7 +89,7 @@ impl Selection {
     /// # Errors
     /// Another one was applied, which this one would undo.
     pub(crate) fn check_basis(&self, plan: &PlanReport) -> Result<(), CommandError> {
-        if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
+        if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| Some(spec) == self.base) {
             return Ok(());
         }
         Err(CommandError::new("another spec was applied in the meantime; nothing was changed")
@@ -86,13 +97,34 @@ impl Selection {
     }
 }
 
+/// Returns the machines of `file`, with no workloads and with their systems as they are.
+fn untouched_machines(file: &Spec) -> Spec {
+    let bases = file.bases.keys().map(|name| (name.clone(), Base { unmanaged: true, ..Base::default() })).collect();
+    Spec {
+        bases,
+        nodes: file.nodes.clone(),
+        pools: file.pools.clone(),
+        network: file.network,
+        ..Spec::empty(file.cluster.clone())
+    }
+}
+
 fn check_known(name: &ServiceName, applied: &Spec, file: &Spec) -> Result<(), CommandError> {
+    if let Some(base) = selected_base(name) {
+        return match file.bases.contains_key(base) {
+            true => Ok(()),
+            false => Err(CommandError::new(format!("the file has no base {base}"))),
+        };
+    }
     let known = [applied, file].into_iter().flat_map(|spec| spec.services.keys().chain(spec.jobs.keys()));
     let mut known = known.map(ServiceName::as_str);
     if known.clone().any(|known| known == name.as_str()) {
         return Ok(());
     }
     let error = CommandError::new(format!("neither the file nor the cluster has a service or job {name}"));
+    if let Some(base) = file.fleet_node(name.as_str()).and_then(|node| node.machine.base.as_ref()) {
+        return Err(error.hint(format!("for the system of that node, write --only base/{base}")));
+    }
     let in_namespace =
         known.clone().find(|known| known.rsplit_once('/').is_some_and(|(_, last)| last == name.as_str()));
     Err(match in_namespace.or_else(|| nearest(name.as_str(), &mut known)) {
@@ -101,9 +133,16 @@ fn check_known(name: &ServiceName, applied: &Spec, file: &Spec) -> Result<(), Co
     })
 }
 
-/// Returns `applied` with the services and jobs `names` as in `file`, or without them if that does not declare them.
+/// Returns `applied` with `names` as in `file`, or without them if that does not declare them. A base brings its machines along.
 fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
     for name in names {
+        if let Some((name, base)) = selected_base(name).and_then(|name| file.bases.remove_entry(name)) {
+            let is_own = |machine: &icefield_spec::Machine| machine.base.as_ref() == Some(&name);
+            applied.nodes.extend(file.nodes.extract_if(.., |_, node| is_own(&node.machine)));
+            applied.pools.extend(file.pools.extract_if(.., |_, pool| is_own(&pool.machine)));
+            applied.bases.insert(name, base);
+            continue;
+        }
         applied.services.remove(name);
         applied.jobs.remove(name);
         applied.services.extend(file.services.remove_entry(name));
@@ -118,7 +157,11 @@ fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
 
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
 fn untouched(applied: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
-    let applied = without_builds(applied.clone());
+    let applied = without_builds(merged(
+        applied.clone(),
+        file.clone(),
+        &names.iter().filter(|name| selected_base(name).is_some()).cloned().collect::<Vec<_>>(),
+    ));
     let file = without_builds(file.clone().resolve().into_spec().into_stack(None));
     let all = applied.services.keys().chain(applied.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
     let differs = |name: &&ServiceName| {
@@ -141,6 +184,7 @@ fn untouched(applied: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> 
 fn without_builds(mut spec: Spec) -> Spec {
     for base in spec.bases.values_mut() {
         base.system = None;
+        base.drivers.clear();
     }
     spec.log_sinks.values_mut().for_each(|sink| sink.secrets.clear());
     // The default deadline depends on the image.

@@ -223,6 +223,12 @@ impl BuildOptions {
         spec.assume_systems(&self.systems);
         let built = self.build_for_declared_systems(spec, scope, listener);
         spec.machines_mut().zip(declared).for_each(|(machine, system)| machine.system = system);
+        for base in spec.bases.values_mut() {
+            let file = base.system.as_ref().map(|system| self.nix.physical_path(&format!("{system}/icefield-drivers")));
+            if let Some(Ok(drivers)) = file.map(std::fs::read_to_string) {
+                base.drivers = drivers.split_whitespace().map(str::to_owned).collect();
+            }
+        }
         built
     }
 

@@ -48,7 +48,7 @@ pub use delivery::repository::{
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{
-    BaseHistory, BaseRolloutResponse, BaseStatus, NodeHistory, SystemEntry, SystemReport, SystemState,
+    BaseHistory, BaseRolloutResponse, BaseStatus, NodeHistory, SystemEntry, SystemFailure, SystemReport, SystemState,
 };
 pub use fleet::clock::{ClockBound, ClockReport, ClockState, ServerTime};
 pub use fleet::drain::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason, ReplicaMove};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
 use icefield_spec::{
-    ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, Revision, SecretVersion, ServiceName,
-    ServiceRef, Size, StorePath, Timestamp, Unit,
+    ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, RebootPolicy, Revision, SecretVersion,
+    ServiceName, ServiceRef, Size, StorePath, Timestamp, Unit,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -103,9 +103,9 @@ pub struct PlannedSystem {
     /// The time at which the node was asked to activate this system, in milliseconds since the Unix epoch. A node that has rolled back from
     /// a system tries it again only if this time is later.
     pub requested_at: Timestamp,
-    /// True if the machine must reboot into this system. Otherwise it reboots only if the difference requires it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reboot: bool,
+    /// The policy for rebooting into this system.
+    #[serde(default, skip_serializing_if = "RebootPolicy::is_default")]
+    pub reboot: RebootPolicy,
     /// True if the machine may reboot now, because the replicas that a reboot must not interrupt have left it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,

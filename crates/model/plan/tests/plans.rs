@@ -145,7 +145,7 @@ fn every_setting_of_a_nixos_system_is_compared() {
     let system = PlannedSystem {
         path: "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-nixos".parse().expect("a store path"),
         requested_at: Timestamp::from_millis(1),
-        reboot: false,
+        reboot: Default::default(),
         drained: false,
         healthy_for: Millis::new(1_000),
         confirm: Millis::new(60_000),
@@ -156,7 +156,7 @@ fn every_setting_of_a_nixos_system_is_compared() {
     let with = |changed: PlannedSystem| NodeConfig { nixos: Some(changed), ..old.clone() };
     let changed = [
         PlannedSystem { requested_at: Timestamp::from_millis(2), ..system.clone() },
-        PlannedSystem { reboot: true, ..system.clone() },
+        PlannedSystem { reboot: icefield_spec::RebootPolicy::Always, ..system.clone() },
         PlannedSystem { drained: true, ..system.clone() },
         PlannedSystem { healthy_for: Millis::new(2_000), ..system.clone() },
         PlannedSystem { confirm: Millis::new(2_000), ..system.clone() },

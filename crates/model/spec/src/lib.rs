@@ -26,7 +26,7 @@ mod units;
 mod validate;
 mod workload;
 
-pub use fleet::base::{Base, NixModule};
+pub use fleet::base::{Base, NixModule, RebootPolicy};
 pub use fleet::machine::{FleetNode, IMPLIED_LABELS, Machine, Node, Pool};
 pub use fleet::machine_facts::MachineFacts;
 pub use fleet::privilege::Privilege;

@@ -49,6 +49,7 @@ pub use activation::{Activation, ActivationInput, SystemConfig};
 pub use agent::Agent;
 pub use config::{AgentConfig, DnsConfig};
 pub use core::Timings;
+pub use driver_checks::DriverResults;
 pub use error::AgentError;
 pub use exchange::ExchangeConfig;
 pub use format::check_format;

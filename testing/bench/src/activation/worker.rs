@@ -46,7 +46,7 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
     let wanted = PlannedSystem {
         path: worker.system.clone(),
         requested_at: Timestamp::from_millis(worker.requested_at),
-        reboot: false,
+        reboot: Default::default(),
         drained: true,
         healthy_for: Millis::new(100),
         confirm: Millis::new(if worker.well { 20_000 } else { 700 }),

@@ -34,7 +34,7 @@ pub(crate) struct DesiredSpecArgs {
     /// their current values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
-    /// Apply only this service or job, and leave everything else unchanged; may be repeated
+    /// Apply only this service, job or `base/NAME`, and leave everything else unchanged; may be repeated
     #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "stack"])]
     pub(crate) only: Vec<ServiceName>,
     /// Adopt services and jobs of the same name from another stack. They keep running

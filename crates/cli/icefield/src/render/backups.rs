@@ -1,6 +1,6 @@
 use icefield_api::{
-    BackupKind, BackupOutcome, BackupRepository, BackupSnapshot, BackupStatus, BackupTaskStatus, Backups, CopyProgress,
-    RestorePhase, RestorePreview, RestoreStatus, RestoredVolume,
+    BackupCause, BackupKind, BackupOutcome, BackupRepository, BackupSnapshot, BackupStatus, BackupTaskStatus, Backups,
+    CopyProgress, RestorePhase, RestorePreview, RestoreStatus, RestoredVolume,
 };
 use icefield_cluster::state::ago;
 use icefield_command::paint::style;
@@ -43,7 +43,9 @@ fn note(volume: &BackupStatus) -> String {
     if volume.schedule.is_none() {
         notes.push("backups are off".to_owned());
     } else if let Some(BackupOutcome { failure: Some(failure), .. }) = volume.outcomes.get(&BackupKind::Backup) {
-        notes.push(style(format!("backup failed: {}", failure.cause)).red().to_string());
+        let cause =
+            if failure.cause == BackupCause::Other { failure.detail.to_string() } else { failure.cause.to_string() };
+        notes.push(style(format!("backup failed: {cause}")).red().to_string());
     } else if !volume.lost && volume.target.is_none() && volume.tasks.is_empty() {
         notes.push("waiting for the first backup".to_owned());
     }

@@ -31,10 +31,13 @@ pub(crate) fn bases(bases: &[BaseStatus]) -> String {
 /// Returns a paragraph for each change of a system.
 pub(crate) fn system_changes(changes: &[SystemChange]) -> String {
     let mut text = String::new();
-    for SystemChange { base, nodes, from, to, packages, reboot } in changes {
+    for SystemChange { base, nodes, from, to, packages, reboot, may_reboot } in changes {
         let reboot = match reboot.as_deref() {
             None => "may need a reboot: the systems cannot be compared here".into(),
             Some([]) => "no reboot".into(),
+            Some(reasons) if !may_reboot => {
+                format!("{} ({})", style("reboot it yourself afterwards").yellow(), reasons.join(", "))
+            }
             Some(reasons) => format!("{} ({})", style("needs a reboot").yellow(), reasons.join(", ")),
         };
         text += &format!("\nbase {base}, {}: {} → {}, {reboot}\n", count(*nodes, "node"), from.short(), to.short());

@@ -59,7 +59,7 @@ fn activation(before: &PlannedSystem, after: &PlannedSystem) -> Vec<String> {
     let yes_or_no = |is: bool| if is { "yes" } else { "no" }.to_owned();
     let date = |at: Timestamp| time(at, "%Y-%m-%d %H:%M:%S");
     let settings = [
-        ("system must reboot", yes_or_no(before.reboot), yes_or_no(after.reboot)),
+        ("system reboots", format!("{:?}", before.reboot).to_lowercase(), format!("{:?}", after.reboot).to_lowercase()),
         ("system may reboot now", yes_or_no(before.drained), yes_or_no(after.drained)),
         ("system must be healthy for", before.healthy_for.to_string(), after.healthy_for.to_string()),
         ("system must be confirmed within", before.confirm.to_string(), after.confirm.to_string()),
@@ -104,7 +104,8 @@ pub(crate) fn version_changes(before: &BTreeMap<String, u64>, after: &BTreeMap<S
     let names: BTreeSet<&String> = closures.iter().flat_map(BTreeMap::keys).collect();
     let line = |name: &String| {
         let [old, new] = closures.each_ref().map(|closure| {
-            let versions = closure.get(name).into_iter().flat_map(BTreeMap::keys).filter(|version| !version.is_empty());
+            let versions =
+                closure.get(name).into_iter().flat_map(BTreeMap::keys).filter(|version| is_version(name, version));
             Vec::from_iter(versions.map(|version| without_output(version)).collect::<BTreeSet<_>>()).join(", ")
         });
         match (old.as_str(), new.as_str()) {
@@ -115,6 +116,14 @@ pub(crate) fn version_changes(before: &BTreeMap<String, u64>, after: &BTreeMap<S
         }
     };
     names.into_iter().filter_map(line).collect()
+}
+
+/// False for what only looks like a version in the name of a generated file, such as `unit-40-eth0.network`.
+fn is_version(name: &str, version: &str) -> bool {
+    const EXTENSIONS: [&str; 7] = ["conf", "json", "link", "network", "rules", "service", "sh"];
+    version.starts_with(|first: char| first.is_ascii_digit())
+        && name.split('-').next() != Some("unit")
+        && !version.rsplit_once('.').is_some_and(|(_, extension)| EXTENSIONS.contains(&extension))
 }
 
 /// Removes the name of a derivation's output from a version such as `3.2-bin`.
@@ -171,6 +180,14 @@ mod tests {
     }
 
     #[test]
+    fn generated_files_are_no_packages() {
+        let closure = |names: &[&str]| names.iter().map(|name| (format!("/nix/store/hash-{name}"), 1)).collect();
+        let before = closure(&["htop-3.3", "unit--.slice", "unit-40-eth0.network", "etc-10-a.conf"]);
+        let after = closure(&["htop-3.4", "unit--.slice", "unit-50-eth1.netdev", "etc-20-b.conf"]);
+        assert_eq!(version_changes(&before, &after), ["~ htop 3.3 → 3.4"]);
+    }
+
+    #[test]
     fn a_restart_is_shown_in_both_directions() {
         let lines = both_ways(|plan| plan.replicas.values_mut().for_each(|replica| replica.restart = 1));
         assert_eq!(lines, ["~ web/0  restarted\n", "~ web/0  restarted\n"]);
@@ -180,10 +197,10 @@ mod tests {
     fn a_setting_of_the_system_is_shown() {
         let lines = both_ways(|plan| {
             if let Some(system) = &mut plan.nixos {
-                system.reboot = true;
+                system.reboot = icefield_spec::RebootPolicy::Always;
             }
         });
-        assert_eq!(lines, ["~ system must reboot  no → yes\n", "~ system must reboot  yes → no\n"]);
+        assert_eq!(lines, ["~ system reboots  auto → always\n", "~ system reboots  always → auto\n"]);
     }
 
     #[test]

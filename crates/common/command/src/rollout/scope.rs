@@ -9,10 +9,15 @@ use super::{Progress, progress};
 pub struct RolloutScope<'a> {
     /// The stack to wait for; `None` for the fleet's own spec.
     pub part: Option<&'a StackName>,
-    /// The services and jobs; empty for the whole stack.
+    /// The services, jobs and bases; empty for the whole stack.
     pub only: &'a [ServiceName],
     /// True if unschedulable replicas are not waited for.
     pub allow_unplaced: bool,
+}
+
+/// Returns `NAME` if `name` is `base/NAME`, by which commands select a base among services.
+pub fn selected_base(name: &ServiceName) -> Option<&str> {
+    name.as_str().strip_prefix("base/")
 }
 
 impl RolloutScope<'_> {
@@ -25,7 +30,7 @@ impl RolloutScope<'_> {
         status.services.retain(|service| is_own(&service.name));
         status.jobs.retain(|job| is_own(&job.name));
         if self.part.is_some() || !self.only.is_empty() {
-            status.bases.clear();
+            status.bases.retain(|base| self.only.iter().any(|name| selected_base(name) == Some(base.name.as_str())));
         }
     }
 

@@ -1,11 +1,11 @@
-use icefield_api::{DriverCheck, NodeInfo};
+use icefield_api::{DriverCheck, NodeInfo, RolloutState};
 use icefield_placement::{Host, Schedulability};
-use icefield_spec::{Amount, CLOCK_LABEL, ClusterNetwork, FleetNode, Machine, Name, Nanos, Size, Spec};
+use icefield_spec::{Amount, CLOCK_LABEL, ClusterNetwork, FleetNode, Machine, Name, Nanos, Size, Spec, Unit};
 
 use super::demands::ADDRESS_RESOURCE;
 use crate::State;
-use crate::state::NodeRecord;
 use crate::state::placement::reservations::add;
+use crate::state::{BaseRecord, NodeRecord};
 
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(crate) enum UnjoinedNodes {
     /// The scheduler ignores nodes that have not joined.
     Absent,
     /// They count as if they had joined without replicas, to show the placement after they have joined. Clocks that
-    /// were not graded yet count as perfect.
+    /// were not graded yet count as perfect, and nodes have the drivers that a pending system brings.
     Expected,
 }
 
@@ -44,6 +44,12 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     };
     let unproven = record.info.driver_checks.iter().filter(|(_, check)| is_unproven(check));
     host.unproven_drivers = unproven.map(|(driver, _)| driver.to_string()).collect();
+    if joining == UnjoinedNodes::Expected {
+        for driver in pending_drivers(state, node) {
+            host.unproven_drivers.remove(driver);
+            host.drivers.get_or_insert_default().insert(driver.clone());
+        }
+    }
     // Nothing that is built for one architecture runs on a node that has another one than it declares.
     let is_mismatch = architecture_mismatch(node.machine, &record.info).is_some();
     host.system = Some(if is_mismatch { "" } else { node.machine.actual_system(&record.info.system) }.to_owned());
@@ -51,6 +57,34 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
+}
+
+/// Returns the drivers of a system that `node` is yet to switch to.
+pub(crate) fn pending_drivers<'a>(state: &'a State, node: &FleetNode<'_>) -> &'a [String] {
+    let pending = || {
+        let name = node.machine.base.as_ref()?;
+        let record = state.bases.get(name)?;
+        let has_switched = record
+            .nodes
+            .get(&node.name)
+            .is_some_and(|own| own.system == record.target && own.progress.is_ready_long_enough());
+        let base = state.spec.as_deref()?.bases.get(name)?;
+        (!has_switched && base.system.as_ref() == Some(&record.target)).then_some(base.drivers.as_slice())
+    };
+    pending().unwrap_or_default()
+}
+
+/// Returns true while a base rolls out that has the driver of `unit`.
+pub(crate) fn awaits_driver(state: &State, unit: &Unit) -> bool {
+    let is_rolling_out = |record: &BaseRecord| record.rollout.state == RolloutState::Progressing;
+    // The failure of one base may hold up the others for ever.
+    let is_stuck = |record: &BaseRecord| !is_rolling_out(record) && record.rollout.state != RolloutState::Done;
+    let mut bases = state.spec.iter().flat_map(|spec| &spec.bases);
+    !state.bases.values().any(is_stuck)
+        && bases.any(|(name, base)| {
+            state.bases.get(name).is_some_and(is_rolling_out)
+                && base.drivers.iter().any(|driver| driver == unit.run.driver())
+        })
 }
 
 /// Returns the declared system type of a node whose agent has reported another one.

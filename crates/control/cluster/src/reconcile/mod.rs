@@ -68,7 +68,7 @@ pub(crate) use backups::backup_waits_for;
 pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};
 pub(crate) use desired_replicas::DesiredReplicas;
 pub(crate) use drain_preview::preview_drain;
-pub(crate) use host::{UnjoinedNodes, architecture_mismatch};
+pub(crate) use host::{UnjoinedNodes, architecture_mismatch, awaits_driver, pending_drivers};
 pub(crate) use jobs::{blocking_dependency, run_waits_for};
 pub(crate) use moves::violated_constraints;
 pub(crate) use on_demand::is_waking;

@@ -230,10 +230,15 @@ impl Reconciler {
                 if let Some(urgent) = urgent {
                     return (vec![urgent], placing.map(|(_, placing)| placing));
                 }
-                let mut commands =
-                    rollouts::due(state, seen, self.planner.desired_replicas(), &mut self.next_rollout, now);
+                let mut commands = bases::due(state, seen, now);
+                // Services must first see which nodes begin to switch their systems.
+                if !commands.iter().any(|command| {
+                    matches!(command, Command::Base { step: crate::state::BaseStep::Advance { .. }, .. })
+                }) {
+                    let desired = self.planner.desired_replicas();
+                    commands.extend(rollouts::due(state, seen, desired, &mut self.next_rollout, now));
+                }
                 commands.extend(jobs::due(state, seen, now));
-                commands.extend(bases::due(state, seen, now));
                 commands.extend(self.idle_timers.due(state, seen, &self.backups, now));
                 if commands.is_empty() && self.volumes.is_done(state, seen) {
                     commands.extend(recovery::due(state, seen, now));

@@ -26,7 +26,12 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut solution = solve(&next, UnjoinedNodes::Absent);
     let is_awaited = |node: icefield_spec::FleetNode<'_>| {
         let record = next.nodes.get(&node.name);
-        record.is_none_or(|record| record.removed || record.clock.is_none() && spec.time_source_of(&node).is_some())
+        record.is_none_or(|record| {
+            record.removed
+                || record.clock.is_none() && spec.time_source_of(&node).is_some()
+                || record.info.driver_checks.values().any(|check| *check == icefield_api::DriverCheck::Pending)
+                || !crate::reconcile::pending_drivers(&next, &node).is_empty()
+        })
     };
     if !solution.unplaced.is_empty() && spec.fleet().any(is_awaited) {
         solution = solve(&next, UnjoinedNodes::Expected);

@@ -8,7 +8,7 @@ use super::rollout::status_of;
 use crate::State;
 use crate::count::count;
 use crate::observe::Observations;
-use crate::reconcile::DesiredReplicas;
+use crate::reconcile::{DesiredReplicas, awaits_driver};
 use crate::state::ServiceRecord;
 
 /// Returns one service's status; `None` if there is neither a service nor a leftover replica of that name.
@@ -195,6 +195,13 @@ fn unplaced_row(
         state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
     let reasons = unschedulable_reason(seen, replica).into_iter().chain(state.waits_for_group(replica));
     let unschedulable = reasons.reduce(|rules, group| format!("{rules}; {group}"));
+    let service = state.spec.as_deref().and_then(|spec| spec.services.get(&replica.service));
+    let unschedulable = unschedulable.map(|reason| {
+        match reason.contains("driver ") && service.is_some_and(|service| awaits_driver(state, &service.unit)) {
+            true => "waiting for a new system that has its driver".to_owned(),
+            false => reason,
+        }
+    });
     let message = waits_for_data(state, replica).or(unschedulable).or(held);
     ReplicaStatus {
         index: replica.index,

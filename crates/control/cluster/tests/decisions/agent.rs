@@ -84,8 +84,13 @@ impl Agent {
 
     /// Advances the node to `now`: processes continue, and their supervisors kill singletons whose time is over.
     pub(crate) fn pass(&mut self, now: u64) {
+        let running = self.system.as_ref().and_then(|system| system.report.running.as_ref());
+        let is_broken = running.is_some_and(|system| system.as_str().contains("broken"));
         for process in self.processes.values_mut() {
             process.pass(now);
+            if is_broken && process.is_healthy() {
+                process.crash(now);
+            }
         }
         self.processes.retain(|_, process| process.fence.is_none_or(|fence| now < fence) || process.is_killed(now));
         if now >= self.paused {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use icefield_api::{ClusterVersion, RolloutAction, RolloutState, ServerHealth};
 use icefield_cluster::{Command, view};
-use icefield_spec::{Base, Millis, Spec, Update};
+use icefield_spec::{Base, Millis, NixosContainer, Run, Spec, Update};
 
 use crate::declare::{name, web};
 use crate::system::system;
@@ -80,6 +80,65 @@ fn a_failed_canary_stops_the_other_bases_until_the_next_change() {
     assert!(world.status().bases.iter().all(|base| base.rollout.state != RolloutState::Done));
     world.apply(&fleet("v2"));
     world.until(120_000, |world| done(world) == 7);
+}
+
+#[test]
+fn an_empty_canary_is_blamed_when_replicas_do_not_start_on_it() {
+    let on_three_nodes = |version: &str| {
+        let mut spec = fleet(version);
+        spec.nodes.retain(|node, _| node.as_str() < "n4");
+        spec.bases.retain(|base, _| base.as_str() < "n4");
+        spec.bases.values_mut().filter_map(|base| base.update.as_mut()).for_each(|update| update.max_unavailable = 1);
+        spec.services = web(3, "v1", 6).services;
+        spec
+    };
+    let mut world = World::new(3);
+    world.agents.values_mut().for_each(|agent| agent.system = Some(Default::default()));
+    world.apply(&on_three_nodes("v1"));
+    world.until(120_000, |world| done(world) == 3 && world.is_settled());
+
+    world.apply(&on_three_nodes("kernel-broken"));
+    world.until(120_000, |world| world.state.bases["n1"].rollout.state == RolloutState::RolledBack);
+    let message = |base: &str| world.state.bases[base].rollout.message.clone();
+    assert!(message("n1").contains("does not start on n1"), "{}", message("n1"));
+    assert_eq!(message("n2"), "base n1 has failed, before this one switched");
+    world.until(60_000, |world| world.healthy("web") == 6 && world.state.nodes.values().all(|node| !node.draining));
+    for (node, agent) in &world.agents {
+        assert_eq!(agent.system.as_ref().unwrap().report.running, Some(system("v1")), "{node}");
+    }
+}
+
+#[test]
+fn no_replica_is_replaced_on_a_node_while_it_switches() {
+    let with_web = |version: &str| Spec { services: web(NODES, version, NODES).services, ..fleet(version) };
+    let mut world = settled();
+    world.apply(&with_web("v1"));
+    world.until(60_000, World::is_settled);
+    world.apply(&with_web("v2"));
+    world.until(300_000, |world| {
+        for node in switching(world) {
+            assert!(world.agents[node].processes.values().all(|process| process.is_healthy()), "{node}");
+        }
+        done(world) == 7 && world.is_settled()
+    });
+}
+
+#[test]
+fn a_plan_counts_the_drivers_that_a_base_brings_and_the_service_waits_for_them() {
+    let mut world = settled();
+    let mut spec = fleet("stuck");
+    spec.services.get_mut("web").unwrap().unit.run =
+        Run::Nixos(Box::new(NixosContainer { ephemeral: true, ..Default::default() }));
+    let unplaced = |spec: &Spec| view::plan_report(&world.state, &spec.clone().resolve()).unplaced.len();
+    assert_eq!(unplaced(&spec), 1);
+    spec.bases.get_mut("n3").unwrap().drivers = vec!["nixos".into()];
+    assert_eq!(unplaced(&spec), 0);
+
+    world.apply(&spec);
+    world.run(15_000);
+    assert_eq!(world.rollout(), RolloutState::Progressing);
+    assert!(format!("{:?}", world.status()).contains("waiting for a new system that has its driver"));
+    world.until(60_000, |world| world.rollout() != RolloutState::Progressing);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A model of a replica's process. Its behaviour depends only on its version's name and the time.
 
-use icefield_api::{Exit, ReplicaReport, ReplicaState};
+use icefield_api::{Exit, ReplicaReport, ReplicaState, UnitFailures};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
 
@@ -131,7 +131,10 @@ impl Process {
             crash_loop: false,
             active: None,
             oversized_volume: None,
-            unit_failures: None,
+            unit_failures: self.version.split_once("-unit-").map(|(_, state)| {
+                let units = |wanted| if state == wanted { "dump.service" } else { "" }.into();
+                Box::new(UnitFailures { failed: units("failed"), restarting: units("restarting") })
+            }),
             load_error: None,
             exit: self.exit,
         }

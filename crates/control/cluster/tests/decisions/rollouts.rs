@@ -22,6 +22,18 @@ fn goes_one_replica_at_a_time() {
 }
 
 #[test]
+fn a_healthy_replica_with_broken_units_does_not_prove_its_version() {
+    for (state, waits_for_deadline) in [("failed", false), ("restarting", true)] {
+        let mut world = World::settled(&web(3, "v1", 4));
+        world.apply(&web(3, &format!("v2-unit-{state}"), 4));
+        let took = world.until(60_000, |world| world.rollout() == RolloutState::RollingBack);
+        assert_eq!(took >= 10_000, waits_for_deadline);
+        let message = &world.state.services["web"].rollout.message;
+        assert!(message.contains(&format!("{state} units: dump.service")), "{message}");
+    }
+}
+
+#[test]
 fn goes_as_many_at_a_time_as_it_may() {
     let mut world = World::settled(&web(3, "v1", 6));
     world.fewest = usize::MAX;

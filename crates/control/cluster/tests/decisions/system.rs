@@ -17,7 +17,7 @@ pub(crate) struct System {
 }
 
 /// Returns a system of a version. The version's name decides how nodes do with it: `bad` systems are rolled back,
-/// `stuck` ones are never fetched, `kernel` ones need a reboot.
+/// `stuck` ones are never fetched, `kernel` ones need a reboot, and no replica starts on `broken` ones.
 pub(crate) fn system(version: &str) -> StorePath {
     let hash: String =
         version.bytes().map(|b| char::from(b"0123456789abcdfghijklmnpqrsvwxyz"[usize::from(b % 32)])).collect();

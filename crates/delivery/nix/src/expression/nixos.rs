@@ -29,6 +29,14 @@ const EMBEDDED_MODULES: [(&str, &str); 10] = shipped![
     "state-version.nix"
 ];
 
+/// Returns the version of an `icefield` binary. One that cannot run here is taken to be of this release.
+fn version_of(program: &std::path::Path) -> String {
+    let output = std::process::Command::new(program).arg("--version").output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let version = text.strip_prefix("icefield ").and_then(|rest| rest.split_whitespace().next());
+    version.unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()
+}
+
 impl Writer<'_> {
     /// The directory with the modules of a service.
     pub(crate) const MODULES: &'static str = "modules";
@@ -102,16 +110,20 @@ impl Writer<'_> {
         Ok((emitted.into_iter().map(|file| (file.path, file.text)).collect(), arguments))
     }
 
-    /// Returns the expression for `{ path, system }` of the `icefield` binary.
+    /// Returns the expression for `{ path, system, version }` of the `icefield` binary.
     fn icefield_binary(&mut self) -> Result<String, NixError> {
         if let Some(known) = &self.icefield_binary {
             return Ok(known.clone());
         }
         let Some(program) = &self.scope.program else {
             let reason = "this icefield is only a client: pass the Linux binary with --program, or set services.icefield.package";
-            return Ok(format!("{{ path = throw {}; system = null; }}", nix_string(reason)));
+            return Ok(format!("{{ path = throw {}; system = null; version = \"\"; }}", nix_string(reason)));
         };
-        let path = nix_string(&self.nix.add_file(program, "icefield")?);
+        let path = self.nix.add_file(program, "icefield")?;
+        // Two builds of one version differ, too.
+        let build = path.rsplit('/').next().unwrap_or_default();
+        let version = nix_string(&format!("{}+{build:.7}", version_of(program)));
+        let path = nix_string(&path);
         let mut header = [0; 20];
         let system = match File::open(program).and_then(|mut file| file.read_exact(&mut header)).map(|()| header) {
             // The last two bytes are `e_machine`.
@@ -119,7 +131,8 @@ impl Writer<'_> {
             Ok([0x7f, b'E', b'L', b'F', .., 183, 0]) => Some("aarch64-linux"),
             _ => None,
         };
-        let expression = format!("{{ path = icefield.storePath {path}; system = {}; }}", or_null(system));
+        let expression =
+            format!("{{ path = icefield.storePath {path}; system = {}; version = {version}; }}", or_null(system));
         Ok(self.icefield_binary.insert(expression).clone())
     }
 

@@ -85,6 +85,24 @@ pub struct SystemReport {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
     )]
     pub drift: Vec<Line>,
+    /// The last failure before this attempt. A node that was cut off may get its next system before it can report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failure: Option<Box<SystemFailure>>,
+}
+
+/// A system that a node has rolled back, or could not activate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SystemFailure {
+    /// The store path of the NixOS system.
+    pub system: StorePath,
+    /// The time when it was assigned to the node.
+    pub requested_at: Timestamp,
+    /// The node's generation that named it.
+    pub generation: GenerationNumber,
+    /// True if the node has returned to its previous system.
+    pub rolled_back: bool,
+    /// The reason for the failure.
+    pub message: Line,
 }
 
 /// The outcome of a system on a node.

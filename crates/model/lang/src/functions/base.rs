@@ -1,4 +1,4 @@
-use icefield_spec::{Base, StorePath, Update};
+use icefield_spec::{Base, RebootPolicy, StorePath, Update};
 use serde_json::Map;
 
 use super::module::nix_module;
@@ -76,9 +76,9 @@ pub(crate) static BASE: Function = Function {
             ),
             optional(
                 "reboot",
-                "True",
-                "False",
-                "True to reboot nodes for every new system, not only for a new kernel.",
+                "\"never\"",
+                "\"auto\"",
+                "When nodes reboot into a new system: \"auto\" for a new kernel or initrd, \"always\", or \"never\".",
             ),
         ],
         example: "base(\"std\", packages = [\"htop\"], nixos = {\"networking.firewall.allowedTCPPorts\": [22]})",
@@ -109,7 +109,14 @@ pub(crate) static BASE: Function = Function {
                 false => Update { deadline: Base::default().update().deadline, ..update },
             }),
             health: call.field("health", health),
-            reboot: call.field_or("reboot", false, |arg| arg.flag()),
+            reboot: call.field_or("reboot", RebootPolicy::Auto, |arg| {
+                arg.choice(&[
+                    ("auto", RebootPolicy::Auto),
+                    ("always", RebootPolicy::Always),
+                    ("never", RebootPolicy::Never),
+                ])
+            }),
+            drivers: Vec::new(),
         };
         call.session.declarations.borrow_mut().insert(call, name, Declared::Base(Box::new(base)));
         Outcome::Nothing

@@ -48,9 +48,41 @@ pub struct Base {
     /// A command that checks a node after it has switched to a new system, in addition to its replicas' health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// True if a node is rebooted for every new system, instead of only for a new kernel.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub reboot: bool,
+    /// The policy for rebooting nodes into a new system.
+    #[serde(skip_serializing_if = "RebootPolicy::is_default")]
+    pub reboot: RebootPolicy,
+    /// The drivers that the agent has on [`Self::system`]. The build fills them in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub drivers: Vec<String>,
+}
+
+/// The policy for rebooting a node into a new system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RebootPolicy {
+    /// It reboots if the kernel, the initrd or a switch inhibitor has changed.
+    #[default]
+    Auto,
+    /// It reboots for every new system.
+    Always,
+    /// It only switches, as with `nixos-rebuild switch`. A new kernel waits until somebody reboots it.
+    Never,
+}
+
+impl RebootPolicy {
+    /// True for [`Self::Auto`].
+    pub fn is_default(&self) -> bool {
+        *self == Self::Auto
+    }
+
+    /// True if a node reboots into a system, which `is_needed` if a switch cannot activate all of it.
+    pub const fn reboots(self, is_needed: bool) -> bool {
+        match self {
+            Self::Auto => is_needed,
+            Self::Always => true,
+            Self::Never => false,
+        }
+    }
 }
 
 /// Splits `FLAKE#NAME` into the flake and the name of one of its NixOS configurations.

@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use icefield_api::{Driver, SystemFailure};
 use icefield_plan::{GenerationNumber, PlannedSystem, ReplicaId};
 use icefield_runtime::time::Uptime;
 use icefield_spec::{Millis, StorePath};
@@ -10,6 +11,8 @@ use super::step::Step;
 
 /// The number of tries of a step before the attempt rolls back or fails.
 const MAX_TRIES: u32 = 3;
+/// The time that the previous system gets to reach a server again, before the machine reboots into it.
+const CONTACT_GRACE: Millis = Millis::new(60_000);
 
 /// The persistent state of an attempt to activate a system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,12 @@ pub(super) struct Attempt {
     /// The replicas that were healthy before the change, and must be healthy after it.
     #[serde(rename = "served")]
     pub(super) healthy_before: BTreeSet<ReplicaId>,
+    /// The drivers that failed their check before the change. All others must pass it afterwards.
+    pub(super) failing_before: BTreeSet<Driver>,
+    /// True if no server has been reachable since the change.
+    pub(super) is_cut_off: bool,
+    /// The last failure of an earlier attempt.
+    pub(super) last_failure: Option<Box<SystemFailure>>,
     /// The number of earlier tries of the current step.
     pub(super) tries: u32,
     /// The deadline for confirming the system, and later for completing the rollback.
@@ -60,6 +69,8 @@ pub(super) struct MachineState {
     pub(super) requires_reboot: bool,
     /// The replicas that are healthy.
     pub(super) healthy: BTreeSet<ReplicaId>,
+    /// The drivers that fail their check.
+    pub(super) failing_drivers: BTreeSet<Driver>,
 }
 
 /// An action that a NixOS activation executes on the host, such as fetching, switching or rebooting.
@@ -86,7 +97,9 @@ impl Attempt {
     ) -> Self {
         let path = &desired.path;
         let named = machine.profile.as_ref().is_some_and(|profile| profile.system == *path);
-        let is_there = named && machine.running.as_ref() == Some(path) && !machine.requires_reboot;
+        let is_there = named
+            && machine.running.as_ref() == Some(path)
+            && !(machine.requires_reboot && desired.reboot.reboots(true));
         Self {
             generation,
             step: if is_there { Step::Active } else { Step::Fetch },
@@ -94,12 +107,29 @@ impl Attempt {
             before: None,
             restart: false,
             healthy_before: BTreeSet::new(),
+            failing_before: BTreeSet::new(),
+            is_cut_off: false,
+            last_failure: None,
             tries: 0,
             deadline: None,
             since: Uptime::START,
             reason: String::new(),
             desired,
         }
+    }
+
+    /// Returns the failure of this attempt, or else the last one before it.
+    pub(super) fn latest_failure(&self) -> Option<Box<SystemFailure>> {
+        if !matches!(self.step, Step::RolledBack | Step::Failed) {
+            return self.last_failure.clone();
+        }
+        Some(Box::new(SystemFailure {
+            system: self.desired.path.clone(),
+            requested_at: self.desired.requested_at,
+            generation: self.generation,
+            rolled_back: self.step == Step::RolledBack,
+            message: self.reason.as_str().into(),
+        }))
     }
 
     /// True if this attempt is for the same system and request as `desired`, whose other settings may have changed.
@@ -121,7 +151,9 @@ impl Attempt {
             Step::SwitchBack if self.restart => before().map(|before| MachineChange::Boot(before.system)),
             Step::SwitchBack => before().map(|before| MachineChange::Switch(before.system)),
             Step::Reboot | Step::RebootBack => Some(MachineChange::Reboot),
-            Step::AwaitDrain | Step::Confirm | Step::Active | Step::RolledBack | Step::Failed => None,
+            Step::AwaitDrain | Step::Confirm | Step::AwaitContact | Step::Active | Step::RolledBack | Step::Failed => {
+                None
+            }
         }
     }
 
@@ -140,7 +172,7 @@ impl Attempt {
         match (self.step, result) {
             (Step::Fetch, Ok(())) => self.set_step(Step::Verify),
             (Step::Verify, Ok(())) => {
-                self.restart = self.desired.reboot || machine.requires_reboot;
+                self.restart = self.desired.reboot.reboots(machine.requires_reboot);
                 self.set_step(Step::AwaitDrain);
                 self.advance(machine, clock);
             }
@@ -149,15 +181,16 @@ impl Attempt {
             (Step::Switch, Ok(())) => self.await_confirmation(clock),
             (Step::RestoreProfile, Ok(())) => self.set_step(Step::SwitchBack),
             (Step::SwitchBack, Ok(())) if self.restart => self.set_step(Step::RebootBack),
+            (Step::SwitchBack, Ok(())) if self.is_cut_off && self.desired.reboot.reboots(true) => {
+                self.set_step(Step::AwaitContact);
+                self.since = clock.uptime;
+                self.deadline = Some(Deadline::from_now(clock, CONTACT_GRACE.min(self.desired.confirm)));
+            }
             (Step::SwitchBack, Ok(())) => self.set_step(Step::RolledBack),
             (Step::Reboot | Step::RebootBack, Ok(())) => {}
             (Step::Fetch, Err(error)) if self.tries + 1 >= MAX_TRIES => self.fail(error),
             (Step::Verify, Err(error)) => self.fail(error),
-            // A later try can fail because the switch of a previous agent is still running, so it is repeated.
-            (Step::Switch, Err(error)) if self.tries == 0 || self.is_past_deadline(clock) => {
-                self.roll_back(error, machine, clock)
-            }
-            (Step::SetProfile | Step::Reboot, Err(error)) => self.roll_back(error, machine, clock),
+            (Step::SetProfile | Step::Switch | Step::Reboot, Err(error)) => self.roll_back(error, machine, clock),
             (Step::RestoreProfile | Step::SwitchBack | Step::RebootBack, Err(error)) if self.tries + 1 >= MAX_TRIES => {
                 let is_back = self.before.as_ref().is_some_and(|before| {
                     machine.running.as_ref() == Some(&before.system)
@@ -185,11 +218,19 @@ impl Attempt {
                 let other = |before: &PreviousSystem| before.system != self.desired.path;
                 self.before = machine.profile.clone().filter(other).or(running.filter(other));
                 self.healthy_before.clone_from(&machine.healthy);
+                self.failing_before.clone_from(&machine.failing_drivers);
                 self.deadline = Some(Deadline::from_now(clock, self.desired.confirm));
                 self.set_step(Step::SetProfile);
             }
             Step::Reboot if self.is_past_deadline(clock) => {
                 self.roll_back("the machine did not reboot".into(), machine, clock)
+            }
+            // A switch does not undo everything, such as firewall rules from a script.
+            Step::AwaitContact if self.is_past_deadline(clock) => {
+                self.reason += "; rebooted, because switching back did not restore the network";
+                self.restart = true;
+                self.deadline = Some(Deadline::from_now(clock, self.desired.confirm));
+                self.set_step(Step::RebootBack);
             }
             Step::RebootBack if self.is_past_deadline(clock) => {
                 self.on_result(Err("the machine did not reboot".into()), machine, clock)
@@ -217,6 +258,15 @@ impl Attempt {
             Err(reason) => {
                 self.roll_back(format!("not confirmed within {}: {reason}", self.desired.confirm), machine, clock)
             }
+        }
+    }
+
+    /// Records the time of the last contact with a server.
+    pub(super) fn on_contact(&mut self, contact: Uptime) {
+        match self.step {
+            Step::Confirm => self.is_cut_off = contact < self.since,
+            Step::AwaitContact if contact >= self.since => self.set_step(Step::RolledBack),
+            _ => {}
         }
     }
 
@@ -259,7 +309,7 @@ impl Attempt {
             Step::Confirm => {
                 self.roll_back("the running system is not the one that was activated".into(), machine, clock)
             }
-            Step::RebootBack if restarted => match &self.before {
+            Step::AwaitContact | Step::RebootBack if restarted => match &self.before {
                 Some(before) if runs(&before.system) => self.set_step(Step::RolledBack),
                 _ if self.tries + 1 >= MAX_TRIES => {
                     self.fail(format!("{}; during rollback: {}", self.reason, came_back()))

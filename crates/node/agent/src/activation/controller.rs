@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{SystemReport, SystemState};
+use icefield_api::{Driver, Line, SystemReport, SystemState};
 use icefield_plan::{GenerationNumber, PlannedSystem, ReplicaId};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::time::Uptime;
@@ -18,6 +18,7 @@ use super::failed_units;
 use super::host::{Host, HostError, SystemConfig};
 use super::rollback_timer::RollbackTimer;
 use super::step::Step;
+use crate::driver_checks::DriverResults;
 use crate::exchange::Exchange;
 
 /// The time since the last contact with a server after which a node no longer counts as connected.
@@ -42,6 +43,8 @@ pub struct ActivationInput {
     pub planned: BTreeSet<ReplicaId>,
     /// The replicas that are healthy.
     pub healthy: BTreeSet<ReplicaId>,
+    /// The last results of the driver checks; `None` if the agent makes none.
+    pub drivers: Option<DriverResults>,
 }
 
 /// The controller that activates a node's desired NixOS system.
@@ -111,17 +114,23 @@ impl Activation {
         contact: watch::Receiver<Uptime>,
         reports: watch::Sender<SystemReport>,
     ) {
-        self.await_switch(&reports).await;
-        let (machine, clock) = self.observe(&BTreeSet::new());
+        let has_timed_out = self.await_switch(&reports).await;
+        let (machine, clock) = self.observe(&ActivationInput::default());
         if let Some(attempt) = &mut self.attempt {
             if attempt.step.is_unconfirmed() && self.timer.has_expired(attempt) {
                 attempt.roll_back("the agent did not restart, so the rollback timer fired".into(), &machine, &clock);
+            } else if has_timed_out && attempt.step == Step::Switch {
+                attempt.roll_back(
+                    format!("the switch did not end within {}", attempt.desired.confirm),
+                    &machine,
+                    &clock,
+                );
             }
             attempt.resume(&machine, &clock);
         }
         loop {
             let now = input.borrow_and_update().clone();
-            let (machine, clock) = self.observe(&now.healthy);
+            let (machine, clock) = self.observe(&now);
             self.begin_attempt(&now, &machine, &clock);
             if !self.save() {
                 self.report(&machine, &reports);
@@ -150,25 +159,33 @@ impl Activation {
         }
     }
 
-    /// Waits for a detached switch that a previous agent started, and kills it on timeout.
-    async fn await_switch(&self, reports: &watch::Sender<SystemReport>) {
-        let (machine, clock) = self.observe(&BTreeSet::new());
+    /// Waits for a detached switch that a previous agent started, and kills it on timeout. Returns true in that case.
+    async fn await_switch(&self, reports: &watch::Sender<SystemReport>) -> bool {
+        let (machine, clock) = self.observe(&ActivationInput::default());
         let action_timeout =
             self.attempt.as_ref().map(|attempt| attempt.action_timeout(&clock)).unwrap_or_default().duration();
         let begun = Instant::now();
+        let mut has_timed_out = false;
         while self.host.is_switching() {
             self.report(&machine, reports);
             if begun.elapsed() >= action_timeout {
                 self.host.kill_switch();
+                has_timed_out = true;
             }
             sleep(POLL_INTERVAL).await;
         }
+        has_timed_out
     }
 
     /// Returns the state of the machine, and the time.
-    fn observe(&self, healthy: &BTreeSet<ReplicaId>) -> (MachineState, Clock) {
+    fn observe(&self, input: &ActivationInput) -> (MachineState, Clock) {
         let desired = self.attempt.as_ref().map(|attempt| &attempt.desired.path);
-        (MachineState { healthy: healthy.clone(), ..self.host.state(desired) }, self.host.clock())
+        let failing = input.drivers.iter().flat_map(|drivers| drivers.info.failed_drivers());
+        let failing_drivers = failing.map(|(driver, _)| driver.clone()).collect();
+        (
+            MachineState { healthy: input.healthy.clone(), failing_drivers, ..self.host.state(desired) },
+            self.host.clock(),
+        )
     }
 
     /// Begins an attempt for the desired system, once the previous attempt has finished or rolled back.
@@ -185,7 +202,9 @@ impl Activation {
         }
         let requires_reboot = self.host.state(Some(&desired.path)).requires_reboot;
         let machine = MachineState { requires_reboot, ..machine.clone() };
-        self.attempt = Some(Attempt::begin(desired.clone(), input.generation, &machine, clock));
+        let mut attempt = Attempt::begin(desired.clone(), input.generation, &machine, clock);
+        attempt.last_failure = self.attempt.as_ref().and_then(Attempt::latest_failure);
+        self.attempt = Some(attempt);
         self.executed = None;
         self.healthy_since = None;
         self.drift = Vec::new();
@@ -223,7 +242,7 @@ impl Activation {
         let Some(attempt) = &mut self.attempt else { return true };
         let limit = attempt.action_timeout(&self.host.clock()).duration();
         let result = tokio::select! {
-            result = self.host.execute(change, limit) => result,
+            result = self.host.execute(change, (attempt.desired.requested_at, step), limit) => result,
             // An attempt that has changed nothing yet can be superseded immediately.
             gone = superseded(input, attempt), if step.is_pre_switch() => return !gone,
         };
@@ -232,7 +251,7 @@ impl Activation {
         if let Err(error) = &result {
             tracing::warn!(step = step.description(), error = error.to_string());
         }
-        let (machine, clock) = self.observe(&input.borrow().healthy.clone());
+        let (machine, clock) = self.observe(&input.borrow().clone());
         if let Some(attempt) = &mut self.attempt {
             attempt.on_result(result.map_err(|error| error.to_string()), &machine, &clock);
             self.executed = if failed { None } else { Some((step, attempt.tries)) };
@@ -247,15 +266,16 @@ impl Activation {
 
     fn pause(&self) -> Duration {
         match self.attempt.as_ref().map(|attempt| attempt.step) {
-            Some(Step::Confirm | Step::Reboot | Step::RebootBack) => POLL_INTERVAL,
+            Some(Step::Confirm | Step::AwaitContact | Step::Reboot | Step::RebootBack) => POLL_INTERVAL,
             _ => DRIFT_CHECK_INTERVAL,
         }
     }
 
     /// Advances a waiting step, and checks an active system for drift.
     async fn advance(&mut self, input: &ActivationInput, contact: Uptime) {
-        let (machine, clock) = self.observe(&input.healthy);
+        let (machine, clock) = self.observe(input);
         let Some(attempt) = &mut self.attempt else { return };
+        attempt.on_contact(contact);
         attempt.advance(&machine, &clock);
         match attempt.step {
             Step::Confirm => {
@@ -273,6 +293,9 @@ impl Activation {
                             format!("the node is healthy; must stay so for {}", attempt.desired.healthy_for);
                         let enough = clock.uptime - since >= attempt.desired.healthy_for;
                         attempt.on_health(Ok(enough), &machine, &clock);
+                    }
+                    Err(reason @ NodeProblem::Driver { is_final: true, .. }) => {
+                        attempt.roll_back(reason.to_string(), &machine, &clock);
                     }
                     Err(reason) => {
                         self.healthy_since = None;
@@ -322,7 +345,11 @@ impl Activation {
             if self.corrected.is_none_or(|corrected| corrected.elapsed() >= DRIFT_CORRECTION_INTERVAL) {
                 self.corrected = Some(Instant::now());
                 let limit = attempt.desired.confirm.duration();
-                match self.host.execute(MachineChange::Switch(path), limit).await {
+                match self
+                    .host
+                    .execute(MachineChange::Switch(path), (attempt.desired.requested_at, attempt.step), limit)
+                    .await
+                {
                     Ok(()) => {
                         tracing::warn!("{running} was running instead of the desired system; switched back");
                         drift = vec![format!("{running} was running instead; switched back")];
@@ -330,6 +357,9 @@ impl Activation {
                     Err(error) => drift.push(format!("cannot switch back to the desired system: {error}")),
                 }
             }
+        }
+        if machine.requires_reboot {
+            drift.push("its kernel or initrd is another one than it has booted; reboot it".to_owned());
         }
         self.drift = drift;
     }
@@ -342,6 +372,7 @@ impl Activation {
             new.system = Some(attempt.desired.path.clone());
             new.requested_at = attempt.desired.requested_at;
             new.generation = attempt.generation;
+            new.last_failure.clone_from(&attempt.last_failure);
             new.message = match new.state {
                 SystemState::Confirming => self.confirmation.as_str().into(),
                 _ => attempt.reason.as_str().into(),
@@ -366,10 +397,20 @@ fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), Ho
     if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
 
-/// Checks that a server is reachable, and that all previously healthy replicas are healthy again.
+/// Checks that a server is reachable, that the drivers work, and that all previously healthy replicas are healthy again.
 fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock: &Clock) -> Result<(), NodeProblem> {
     if contact < attempt.since || clock.uptime - contact > CONTACT_TIMEOUT {
         return Err(NodeProblem::NoServer);
+    }
+    if let Some(drivers) = &input.drivers {
+        if drivers.began < attempt.since {
+            return Err(NodeProblem::DriversUntried);
+        }
+        if let Some((name, cause)) =
+            drivers.info.failed_drivers().find(|(name, _)| !attempt.failing_before.contains(name))
+        {
+            return Err(NodeProblem::Driver { name: name.clone(), cause: cause.clone(), is_final: drivers.is_final });
+        }
     }
     let mut planned = attempt.healthy_before.iter().filter(|replica| input.planned.contains(replica));
     match planned.find(|replica| !input.healthy.contains(replica)) {
@@ -383,6 +424,10 @@ fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock
 enum NodeProblem {
     #[error("no server is reachable")]
     NoServer,
+    #[error("its drivers are being checked")]
+    DriversUntried,
+    #[error("the {name} driver fails its check: {cause}")]
+    Driver { name: Driver, cause: Line, is_final: bool },
     #[error("{0} is no longer healthy")]
     Replica(ReplicaId),
     /// The health check of the node's base failed.

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
 use std::sync::Arc;
@@ -8,17 +9,23 @@ use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
 use icefield_runtime::time::{Uptime, unix_time};
-use icefield_spec::{BootSettings, StorePath};
+use icefield_spec::{BootSettings, StorePath, Timestamp};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::attempt::{MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;
+use super::step::Step;
 use super::{failed_units, orphans};
 use crate::exchange::Exchange;
 
 /// The maximum number of characters of command output in an error message.
-const MAX_OUTPUT: usize = 400;
+const MAX_OUTPUT: usize = 600;
+/// The number of its last lines there. The very last one often only says that something has failed.
+const MAX_LINES: usize = 3;
+
+/// Runs a switch, and writes an ID and its exit status to a file, where the next agent finds them if the switch restarts this one.
+const RECORD_STATUS: &str = r#"file=$1 id=$2; shift 2; "$@"; status=$?; echo "$id $status" > "$file"; exit $status"#;
 
 /// The maximum number of store paths in the arguments of one command.
 const MAX_PATHS_PER_COMMAND: usize = 500;
@@ -55,8 +62,9 @@ pub(super) struct Host {
     input: PathBuf,
     /// The stdin of a detached switch, which is meant to outlive its agent.
     detached_input: PathBuf,
-    /// The output of the last switch. It is a file because the switch may outlive the agent, and nobody would read a pipe then.
-    switch_output: PathBuf,
+    /// The agent's data directory, with the output and the exit status of switches. A switch may outlive the agent, and nobody would
+    /// read a pipe then.
+    data: PathBuf,
 }
 
 impl Host {
@@ -72,8 +80,7 @@ impl Host {
         let detached_input = file("activation-input-apart")?;
         orphans::kill_all(&input);
         let root = data.join("activation-root");
-        let switch_output = data.join("activation-log");
-        Ok(Self { config, root, exchange: None, input, detached_input, switch_output })
+        Ok(Self { config, root, exchange: None, input, detached_input, data: data.to_owned() })
     }
 
     /// True if a detached switch is running.
@@ -99,7 +106,7 @@ impl Host {
             running: resolve_link(&self.config.run.join("current-system")),
             booted: resolve_link(&booted),
             requires_reboot: desired.is_some_and(|desired| needs_reboot(&self.config.run, desired.as_ref())),
-            healthy: Default::default(),
+            ..MachineState::default()
         }
     }
 
@@ -109,18 +116,25 @@ impl Host {
         Some(PreviousSystem { system: resolve_link(&self.config.profile)?, number })
     }
 
-    /// Executes an action. `limit` applies to each of its commands.
+    /// Executes the action of a `step` of the attempt that was requested at `requested_at`. `limit` applies to each of its commands.
     ///
     /// # Errors
     /// One of its commands failed.
-    pub(super) async fn execute(&self, action: MachineChange, limit: Duration) -> Result<(), HostError> {
+    pub(super) async fn execute(
+        &self,
+        action: MachineChange,
+        (requested_at, step): (Timestamp, Step),
+        limit: Duration,
+    ) -> Result<(), HostError> {
+        let id = format!("{}-{}-{step:?}", self.clock().boot, requested_at.millis());
+        let log = if step == Step::SwitchBack { "rollback-log" } else { "activation-log" };
         match action {
             MachineChange::Fetch(path) => self.fetch(&path, limit).await,
             MachineChange::Verify(path) => self.verify(&path, limit).await,
             MachineChange::SetProfile(path) => self.set(&path, limit).await,
             MachineChange::RestoreProfile(before) => self.restore(&before, limit).await,
-            MachineChange::Switch(path) => self.switch(&path, "switch", limit).await,
-            MachineChange::Boot(path) => self.switch(&path, "boot", limit).await,
+            MachineChange::Switch(path) => self.switch(&path, "switch", (&id, log), limit).await,
+            MachineChange::Boot(path) => self.switch(&path, "boot", (&id, log), limit).await,
             MachineChange::Reboot => self.run(&self.config.reboot, limit).await.map(drop),
         }
     }
@@ -201,19 +215,41 @@ impl Host {
         self.set(&before.system, limit).await
     }
 
-    async fn switch(&self, path: &StorePath, how: &str, limit: Duration) -> Result<(), HostError> {
-        let mut command = self.config.switch.clone();
-        command.extend([format!("{path}/bin/switch-to-configuration"), how.into()]);
-        let input = if self.config.switch.is_empty() { &self.input } else { &self.detached_input };
-        let unwritable = |source| HostError::Unwritable { path: self.switch_output.clone(), source };
-        let file = File::create(&self.switch_output).map_err(unwritable)?;
-        let to = (file.try_clone().map_err(unwritable)?.into(), file.into());
-        let output = self.output(&command, input, to, limit).await?;
-        let printed = fs::read(&self.switch_output).unwrap_or_default();
-        if output.status.code() == Some(failed_units::EXIT_CODE) {
+    /// Runs `switch-to-configuration` with its output in the file `log`, unless the switch `id` has ended under an earlier agent.
+    async fn switch(
+        &self,
+        path: &StorePath,
+        how: &str,
+        (id, log): (&str, &str),
+        limit: Duration,
+    ) -> Result<(), HostError> {
+        let switch = [format!("{path}/bin/switch-to-configuration"), how.into()];
+        let log = self.data.join(log);
+        let record = self.data.join("activation-status");
+        let recorded = fs::read_to_string(&record).unwrap_or_default();
+        let status = match recorded.trim().strip_prefix(id).and_then(|code| code.trim().parse::<u8>().ok()) {
+            Some(code) => ExitStatus::from_raw(i32::from(code) << 8),
+            None => {
+                let recorder = words(&["/bin/sh", "-c", RECORD_STATUS, "sh", &record.to_string_lossy(), id]);
+                let command = [&self.config.switch[..], &recorder, &switch].concat();
+                let input = if self.config.switch.is_empty() { &self.input } else { &self.detached_input };
+                let unwritable = |source| HostError::Unwritable { path: log.clone(), source };
+                let file = File::create(&log).map_err(unwritable)?;
+                let to = (file.try_clone().map_err(unwritable)?.into(), file.into());
+                let ended = self.output(&command, input, to, limit).await.map_err(|error| match error {
+                    HostError::TimedOut { limit, .. } => HostError::TimedOut { program: name_of(&switch), limit },
+                    error => error,
+                });
+                ended?.status
+            }
+        };
+        // A retry of the same step must run again.
+        let _ = fs::remove_file(record);
+        let printed = fs::read(&log).unwrap_or_default();
+        if status.code() == Some(failed_units::EXIT_CODE) {
             return Err(HostError::UnitsFailed(failed_units::parse(&String::from_utf8_lossy(&printed))));
         }
-        check_status(&command[self.config.switch.len()..], output.status, &printed)
+        check_status(&switch, status, &printed)
     }
 
     /// Runs a command and returns its output. Its process group is killed after the timeout `limit`.
@@ -266,14 +302,17 @@ fn name_of(command: &[String]) -> String {
     Path::new(program).file_name().map_or(program.into(), |name| name.to_string_lossy()).into_owned()
 }
 
-/// Returns an error if a command failed, with the last line of its output.
+/// Returns an error if a command failed, with the last lines of its output.
 fn check_status(command: &[String], status: ExitStatus, output: &[u8]) -> Result<(), HostError> {
     if status.success() {
         return Ok(());
     }
     let output = String::from_utf8_lossy(output);
-    let last_line = output.trim().lines().next_back().unwrap_or_default();
-    let output = last_line.chars().take(MAX_OUTPUT).collect();
+    let mut lines: Vec<&str> =
+        output.lines().map(str::trim).filter(|line| !line.is_empty()).rev().take(MAX_LINES).collect();
+    lines.reverse();
+    let lines: Vec<String> = lines.iter().map(|line| line.chars().take(MAX_OUTPUT / lines.len()).collect()).collect();
+    let output = lines.join("; ");
     Err(HostError::Failed { program: name_of(command), status, output })
 }
 
@@ -288,7 +327,7 @@ pub(super) enum HostError {
     Spawn { program: String, source: io::Error },
     #[error("{program} timed out after {} ms", limit.as_millis())]
     TimedOut { program: String, limit: Duration },
-    /// The command failed. `output` is its last line of output.
+    /// The command failed. `output` is the end of its output.
     #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
     /// The system is active, but these units have failed.

@@ -8,7 +8,7 @@
 //! fetch ─▶ verify ─▶ (await drain) ─▶ set profile ─▶ switch ─▶ (reboot) ─▶ confirm ─▶ active
 //!    │        │                            │            │          │          │
 //!    └────────┴──▶ failed                  └────────────┴──────────┴──────────┴──▶ restore profile ─▶ switch back
-//!                                                                                   ─▶ (reboot back) ─▶ rolled back
+//!                                                               ─▶ (await contact) ─▶ (reboot back) ─▶ rolled back
 //! ```
 
 mod attempt;

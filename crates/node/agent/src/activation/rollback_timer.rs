@@ -6,6 +6,7 @@ use std::{fs, io};
 use icefield_runtime::data::record;
 
 use super::attempt::Attempt;
+use super::step::Step;
 
 /// The grace period after the agent's deadline in which it can roll back by itself, in seconds.
 const MARGIN: u64 = 120;
@@ -40,9 +41,15 @@ impl RollbackTimer {
 }
 
 fn request(Attempt { desired, before, step, .. }: &Attempt) -> Option<String> {
-    if step.is_pre_switch() || step.state().is_final() {
+    if step.is_pre_switch() || step.state().is_final() || *step == Step::AwaitContact {
         return None;
     }
     let seconds = desired.confirm.duration().as_secs() + MARGIN;
-    Some(format!("{} {} {seconds} {}\n", before.as_ref()?.system, desired.path, desired.requested_at.millis()))
+    let may_reboot = desired.reboot.reboots(true);
+    Some(format!(
+        "{} {} {seconds} {} {may_reboot}\n",
+        before.as_ref()?.system,
+        desired.path,
+        desired.requested_at.millis()
+    ))
 }

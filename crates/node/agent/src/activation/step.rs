@@ -25,6 +25,8 @@ pub(super) enum Step {
     RestoreProfile,
     /// Switch back to the previous system, or make it the boot default.
     SwitchBack,
+    /// Wait until a server is reachable again, which the new system has prevented.
+    AwaitContact,
     /// Reboot into the previous system.
     RebootBack,
     /// The previous system is active again.
@@ -43,7 +45,7 @@ impl Step {
             Self::Reboot => SystemState::Rebooting,
             Self::Confirm => SystemState::Confirming,
             Self::Active => SystemState::Active,
-            Self::RestoreProfile | Self::SwitchBack | Self::RebootBack => SystemState::RollingBack,
+            Self::RestoreProfile | Self::SwitchBack | Self::AwaitContact | Self::RebootBack => SystemState::RollingBack,
             Self::RolledBack => SystemState::RolledBack,
             Self::Failed => SystemState::Failed,
         }
@@ -72,6 +74,7 @@ impl Step {
             Self::Active => "running the system",
             Self::RestoreProfile => "restoring the profile",
             Self::SwitchBack => "switching back",
+            Self::AwaitContact => "waiting for a server after the rollback",
             Self::RebootBack => "rebooting to roll back",
             Self::RolledBack => "rolled back",
             Self::Failed => "failed",

@@ -21,7 +21,7 @@ fn desired(letter: char) -> PlannedSystem {
     PlannedSystem {
         path: system(letter),
         requested_at: Timestamp::from_millis(u64::from(letter as u32)),
-        reboot: false,
+        reboot: Default::default(),
         drained: false,
         healthy_for: Millis::new(1_000),
         confirm: Millis::new(10_000),
@@ -61,7 +61,7 @@ impl Model {
             running: Some(self.running.clone()),
             booted: None,
             requires_reboot: self.other_kernel,
-            healthy: BTreeSet::new(),
+            ..MachineState::default()
         }
     }
 
@@ -195,6 +195,37 @@ fn a_new_kernel_waits_until_the_machine_may_reboot() {
         attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == 3,
         "{attempt:?} {model:?}"
     );
+}
+
+#[test]
+fn a_machine_that_must_not_reboot_only_switches() {
+    let mut model = Model { other_kernel: true, ..Model::new() };
+    let mut attempt = begin(&model, 'b');
+    attempt.desired.reboot = icefield_spec::RebootPolicy::Never;
+    run(&mut model, &mut attempt, |_| false);
+    assert!(attempt.step == Step::Confirm && model.is_fully_active('b'), "{attempt:?}");
+    attempt.on_contact(Uptime::START);
+    confirm(&mut model, &mut attempt, false);
+    run(&mut model, &mut attempt, |_| false);
+    assert!(attempt.step == Step::RolledBack && model.boots == 1, "{attempt:?}");
+}
+
+#[test]
+fn a_machine_reboots_if_switching_back_does_not_restore_the_network() {
+    for is_restored in [true, false] {
+        let mut model = Model::new();
+        let mut attempt = begin(&model, 'b');
+        run(&mut model, &mut attempt, |_| false);
+        attempt.on_contact(Uptime::START);
+        confirm(&mut model, &mut attempt, false);
+        run(&mut model, &mut attempt, |_| false);
+        model.uptime += 60_000;
+        attempt.on_contact(if is_restored { model.clock().uptime } else { Uptime::START });
+        attempt.advance(&model.state(), &model.clock());
+        run(&mut model, &mut attempt, |_| false);
+        assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'), "{attempt:?}");
+        assert_eq!(model.boots, if is_restored { 1 } else { 2 });
+    }
 }
 
 #[test]

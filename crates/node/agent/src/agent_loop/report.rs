@@ -81,6 +81,7 @@ impl AgentLoop {
                 desired: generation.config.nixos.clone(),
                 planned: generation.config.replicas.keys().cloned().collect(),
                 healthy: self.state.healthy().cloned().collect(),
+                drivers: self.config.checks_drivers.then(|| self.driver_results.clone()),
             },
             None => ActivationInput::default(),
         }

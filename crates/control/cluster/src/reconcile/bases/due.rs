@@ -31,25 +31,38 @@ pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timesta
 }
 
 impl BaseView<'_> {
-    /// Returns the command that records the outcome of a node's system, if it is not recorded yet.
+    /// Returns the command that records an outcome of a node's system, if one is not recorded yet.
     fn outcome(&self, member: &Member<'_>) -> Option<Command> {
-        let report = member.report.filter(|report| report.state.is_final())?;
-        let system = report.system.clone()?;
         let last = self.state.systems.get(member.node).and_then(|known| known.back());
-        let is_known =
-            last.is_some_and(|last| (last.requested_at, last.outcome) == (report.requested_at, report.state));
-        if is_known || !self.seen.may_record(member.node, self.now) {
-            return None;
-        }
-        let entry = SystemEntry {
-            generation: report.generation,
-            system,
-            requested_at: report.requested_at,
-            at: self.now,
-            outcome: report.state,
-            message: report.message.to_string(),
+        let missed = self.seen.node(member.node.as_str())?.system.as_ref()?.last_failure.as_ref();
+        let entry = match missed.filter(|failure| last.is_none_or(|last| last.requested_at < failure.requested_at)) {
+            Some(failure) => SystemEntry {
+                generation: failure.generation,
+                system: failure.system.clone(),
+                requested_at: failure.requested_at,
+                at: self.now,
+                outcome: if failure.rolled_back { SystemState::RolledBack } else { SystemState::Failed },
+                message: failure.message.to_string(),
+            },
+            None => {
+                let report = member.report.filter(|report| report.state.is_final())?;
+                SystemEntry {
+                    generation: report.generation,
+                    system: report.system.clone()?,
+                    requested_at: report.requested_at,
+                    at: self.now,
+                    outcome: report.state,
+                    message: report.message.to_string(),
+                }
+            }
         };
-        Some(Command::System { at: self.now, node: member.node.clone(), entry })
+        let is_known =
+            last.is_some_and(|last| (last.requested_at, last.outcome) == (entry.requested_at, entry.outcome));
+        (!is_known && self.seen.may_record(member.node, self.now)).then(|| Command::System {
+            at: self.now,
+            node: member.node.clone(),
+            entry,
+        })
     }
 
     fn step(&self) -> Option<BaseStep> {
@@ -61,12 +74,25 @@ impl BaseView<'_> {
         if let Some(step) = self.members.iter().find_map(|member| self.member_step(member)) {
             return Some(step);
         }
+        if self.is_on_trial()
+            && let Some(reason) = self.members.iter().find_map(|member| self.rejected_replica(member))
+        {
+            return Some(BaseStep::Fail { reason });
+        }
         if !rollout.is_in_progress() {
             return if rollout.is_over() { self.catch_up_step() } else { None };
         }
         let in_progress = || self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
         if let Some(reason) = in_progress().find_map(|member| self.failure(member)) {
             return Some(BaseStep::Fail { reason });
+        }
+        // Its drain may never end, and would keep the failed base from rolling back.
+        if let Some(other) = self.failed_sibling()
+            && in_progress().any(|member| {
+                member.requested_at.is_some_and(|node| matches!(node.progress, SwitchProgress::Draining { .. }))
+            })
+        {
+            return Some(BaseStep::Fail { reason: format!("base {other} has failed, before this one switched") });
         }
         if self.is_complete() {
             return Some(BaseStep::Finish);
@@ -81,6 +107,9 @@ impl BaseView<'_> {
             return None;
         }
         let node = || member.node.clone();
+        if progress.should_uncordon() && member.report.is_some_and(|report| report.state == SystemState::Active) {
+            return Some(BaseStep::Uncordon { node: node() });
+        }
         if self.has_become_ready(member) {
             return Some(BaseStep::MarkReady { node: node() });
         }

@@ -26,6 +26,10 @@ pub(super) struct FleetRollout<'a> {
 struct Batch<'a> {
     /// A base that has failed, is paused or is held.
     blocking_base: Option<&'a Name>,
+    /// A base that has failed.
+    failed_base: Option<&'a Name>,
+    /// True if any base is still rolling out.
+    is_progressing: bool,
     /// The shared canary phase of the bases that are too small for their own.
     canary_phase: CanaryPhase<'a>,
 }
@@ -84,6 +88,8 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
         if view.has_failed() || is_inactive && batch.blocking_base.is_none() {
             batch.blocking_base = Some(view.name);
         }
+        batch.failed_base = batch.failed_base.or(view.has_failed().then_some(view.name));
+        batch.is_progressing |= rollout.state == RolloutState::Progressing;
         if view.shares_canary_phase() {
             batch.canary_phase.add(view);
         }
@@ -118,6 +124,21 @@ impl<'a> BaseView<'a> {
     pub(crate) fn blocking_base(&self) -> Option<&'a Name> {
         let other = self.fleet.batches[&self.record.batch].blocking_base?;
         (other != self.name && self.record.rollout.state == RolloutState::Progressing).then_some(other)
+    }
+
+    /// Returns another base of this batch that has failed while this one is still rolling out.
+    pub(super) fn failed_sibling(&self) -> Option<&'a Name> {
+        self.blocking_base().and(self.fleet.batches[&self.record.batch].failed_base)
+    }
+
+    /// True if a fault of an updated node still fails this rollout: until the whole batch is done, or has stopped.
+    pub(super) fn is_on_trial(&self) -> bool {
+        let batch = &self.fleet.batches[&self.record.batch];
+        match self.record.rollout.state {
+            RolloutState::Progressing => true,
+            RolloutState::Done => batch.is_progressing && batch.failed_base.is_none(),
+            _ => false,
+        }
     }
 
     /// True if the servers keep their quorum while `node` and the `chosen` ones switch. A server runs on the node with its name.

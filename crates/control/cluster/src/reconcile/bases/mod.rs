@@ -8,5 +8,5 @@ mod waves;
 
 pub(super) use due::due;
 pub(crate) use fleet::base_views;
-pub(crate) use view::{BaseView, NodeProgress};
+pub(crate) use view::{BaseView, NodeProgress, is_switching};
 pub(crate) use waits::base_waits_for;

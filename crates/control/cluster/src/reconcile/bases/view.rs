@@ -173,7 +173,52 @@ impl<'a> BaseView<'a> {
         let node = member.node.as_str();
         let is_there =
             self.state.nodes.get(node).is_some_and(|record| !record.lost) && !self.seen.health().is_suspect(node);
-        is_active && is_there && self.unhealthy_replica(member).is_none()
+        // After a reboot, its replicas return only once it is uncordoned.
+        let has_waited = member
+            .requested_at
+            .is_none_or(|node| !node.progress.may_reboot() || self.has_passed(node.since, self.update.healthy_for));
+        is_active && is_there && has_waited && self.unhealthy_replica(member).is_none()
+    }
+
+    /// Describes a replica that does not start on an updated node, although others of its revision serve on other nodes.
+    pub(super) fn rejected_replica(&self, member: &Member<'_>) -> Option<String> {
+        let switched = member.requested_at.filter(|_| member.progress == NodeProgress::Updated)?.requested_at;
+        let services = &self.state.spec.as_deref()?.services;
+        let view = |replica| ReplicaView::new(self.state, self.seen, replica, Millis::default(), self.now);
+        self.state.placed.on_node(member.node.as_str()).find_map(|(replica, assignment)| {
+            let placed = self.state.placed.decision(replica)?.at;
+            let patience = services.get(&replica.service)?.update.deadline.min(self.update.deadline);
+            if switched < self.record.rollout.started || placed < switched || !self.has_passed(placed, patience) {
+                return None;
+            }
+            let own = view(replica.clone());
+            // One that has worked on this system and fails later says little about it.
+            let report =
+                own.report.filter(|_| own.health == ReplicaHealth::Down && self.now - placed < patience * 2)?;
+            let mut others = self.state.placed.placement().service(replica.service.as_str());
+            let works_elsewhere = others.any(|(index, other)| {
+                other.node != assignment.node
+                    && other.revision == assignment.revision
+                    && view(ReplicaId::new(replica.service.clone(), index)).serves()
+            });
+            let cause = report.message.as_ref().map_or_else(|| report.state.to_string(), ToString::to_string);
+            works_elsewhere
+                .then(|| format!("{replica} does not start on {} ({cause}), but does on other nodes", member.node))
+        })
+    }
+
+    /// Returns true if a service's rollout has just started a replica on the node. A switch now would hide which of the two has failed.
+    pub(super) fn is_starting_replica(&self, member: &Member<'_>) -> bool {
+        self.state.placed.on_node(member.node.as_str()).any(|(replica, assignment)| {
+            self.state.services.get(&replica.service).is_some_and(|record| {
+                let rollout = &record.rollout;
+                rollout.is_in_progress()
+                    && !rollout.is_inactive()
+                    && rollout.from.is_some()
+                    && (assignment.revision == record.target || rollout.advanced.contains(&replica.index))
+                    && !ReplicaView::new(self.state, self.seen, replica.clone(), Millis::default(), self.now).serves()
+            })
+        })
     }
 
     /// Returns a replica on the node that is not ready. Services whose rollout is in progress or has failed are ignored, because the node
@@ -212,4 +257,19 @@ impl<'a> BaseView<'a> {
         let since = if since > self.now { self.seen.since() } else { since };
         self.now - since >= duration
     }
+}
+
+/// Returns true if `node` is about to switch its system, or has yet to confirm it. It needs its replicas as they are for that.
+pub(crate) fn is_switching(state: &State, seen: &Observations, node: &Name) -> bool {
+    let Some(report) = seen.node(node.as_str()).and_then(|observed| observed.system.as_ref()) else { return false };
+    let base = state.spec.as_deref().and_then(|spec| spec.fleet_node(node.as_str())?.machine.base.as_ref());
+    let Some(record) = base.and_then(|base| state.bases.get(base)).filter(|record| record.rollout.is_in_progress())
+    else {
+        return false;
+    };
+    record.nodes.get(node).is_some_and(|request| {
+        // A drain may wait for the rollouts of services.
+        report.requested_at != request.requested_at
+            || !report.state.is_final() && report.state != SystemState::NeedsReboot
+    })
 }

@@ -49,6 +49,11 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     if let Some(member) = old.find(|member| !view.keeps_quorum(member.node, &[])) {
         return Some(format!("waiting for more servers: without {}, quorum would be lost", member.node));
     }
+    if let Some(member) =
+        view.members.iter().find(|member| member.progress == NodeProgress::Old && view.is_starting_replica(member))
+    {
+        return Some(format!("waiting for the rollout of a service on {}", member.node));
+    }
     if !view.seen.health().held.is_empty() {
         return Some("waiting for the partitioned nodes to reconnect or be declared lost".into());
     }

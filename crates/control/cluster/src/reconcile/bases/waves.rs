@@ -52,7 +52,10 @@ impl BaseView<'_> {
         let spared = (limit as usize).saturating_sub(down.len()).min(most);
         let mut chosen = Vec::new();
         for member in old.iter().filter(|member| Some(member.zone.as_str()) == zone) {
-            if chosen.len() < spared && self.keeps_quorum(member.node, &chosen) {
+            if chosen.len() < spared
+                && self.keeps_quorum(member.node, &chosen)
+                && (self.is_rolling_back() || !self.is_starting_replica(member))
+            {
                 chosen.push(member.node.clone());
             }
         }

@@ -2,6 +2,7 @@ use icefield_api::{ReplicaState, RolloutPhase, RolloutState};
 use icefield_spec::{Millis, ReplicaIndex, Timestamp};
 
 use super::view::RolloutView;
+use crate::reconcile::awaits_driver;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// The number of crashes tolerated while a new replica's dependencies come up.
@@ -97,7 +98,8 @@ impl RolloutView<'_> {
             let missing =
                 self.state.nodes.iter().any(|(node, record)| record.lost && self.state.declares(node.as_str()))
                     || !self.seen.health().suspects.is_empty()
-                    || self.state.holders.get(&replica.id).is_some();
+                    || self.state.holders.get(&replica.id).is_some()
+                    || awaits_driver(self.state, &self.service.unit);
             return (!missing).then(|| format!("{} fits on no node", replica.id));
         };
         let what = match replica.report {

@@ -1,9 +1,10 @@
 use icefield_api::RolloutPhase;
-use icefield_spec::{Millis, ReplicaIndex, Strategy, Wait};
+use icefield_spec::{Millis, Name, ReplicaIndex, Strategy, Wait};
 
 use super::spread::pick_evenly;
 use super::view::RolloutView;
 use crate::observe::CheckOutcome;
+use crate::reconcile::bases::is_switching;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
 
@@ -84,10 +85,17 @@ impl RolloutView<'_> {
             return Some(RolloutStep::Add { indexes, hidden: false });
         }
         let mut next = pick_evenly(self, &free, most);
+        costly.retain(|replica| self.switching_node(replica).is_none());
         let spared = usize::try_from(self.spare()).unwrap_or(0).min(most - next.len());
         next.extend(pick_evenly(self, &costly, spared));
         next.sort_unstable();
         (!next.is_empty()).then_some(RolloutStep::Advance { indexes: next })
+    }
+
+    /// Returns the node of a replica if it is switching its system, which the replica must first survive.
+    pub(super) fn switching_node<'r>(&self, replica: &ReplicaView<'r>) -> Option<&'r Name> {
+        let node = &replica.assignment?.node;
+        (!self.state.bases.is_empty() && is_switching(self.state, self.seen, node)).then_some(node)
     }
 
     /// Returns true if an additional replica has another revision than the target.

@@ -73,7 +73,14 @@ impl RolloutView<'_> {
             let last = waiting.report.map_or(ReplicaState::Pending, |report| report.state);
             return Some(format!("waiting for {} ({last})", waiting.id));
         }
-        let healthy = all().find(|replica| replica.health == ReplicaHealth::Healthy)?;
+        let Some(healthy) = all().find(|replica| replica.health == ReplicaHealth::Healthy) else {
+            let node = self
+                .own
+                .iter()
+                .filter(|replica| !self.is_new(replica))
+                .find_map(|replica| self.switching_node(replica))?;
+            return Some(format!("waiting for {node} to confirm its new system"));
+        };
         Some(format!("waiting for {} to stay healthy for {}", healthy.id, self.healthy_for))
     }
 }

@@ -81,12 +81,12 @@ impl SwitchProgress {
     }
 
     /// Returns true if the node may be rebooted for the system.
-    pub(in crate::state) const fn may_reboot(self) -> bool {
+    pub(crate) const fn may_reboot(self) -> bool {
         matches!(self, Self::MayReboot { .. } | Self::Ready { rebooted: true })
     }
 
     /// Returns true if the node is uncordoned after the switch, because it was drained only for the reboot.
-    pub(in crate::state) const fn should_uncordon(self) -> bool {
+    pub(crate) const fn should_uncordon(self) -> bool {
         match self {
             Self::Requested { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
             Self::Ready { .. } => false,

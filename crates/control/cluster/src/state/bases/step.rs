@@ -31,6 +31,11 @@ pub enum BaseStep {
         /// The node that this rollout step applies to.
         node: Name,
     },
+    /// Lets a node that was drained for its reboot take replicas again, which must then prove its system.
+    Uncordon {
+        /// The node that this rollout step applies to.
+        node: Name,
+    },
     /// Records that a node runs its system and was healthy for long enough.
     MarkReady {
         /// The node that this rollout step applies to.
@@ -189,6 +194,17 @@ impl State {
                 self.refresh_node_configs([&node]);
                 return Ok(Effect::Basis);
             }
+            BaseStep::Uncordon { node } => {
+                let requested_at = of(record, &node)?;
+                let was_drained = requested_at.progress.should_uncordon();
+                requested_at.progress = requested_at.progress.uncordoned();
+                requested_at.since = at;
+                if let Some(known) = self.nodes.get_mut(&node).filter(|_| was_drained) {
+                    known.draining = false;
+                }
+                self.log(at, system(&node, SystemEvent::Uncordoned));
+                return Ok(Effect::Basis);
+            }
             BaseStep::MarkReady { node } => return self.mark_node_ready(at, name, node),
             BaseStep::Skip { node, reason } => return self.skip_node(at, name, node, &reason),
             BaseStep::Reclaim { nodes } => {
@@ -207,6 +223,11 @@ impl State {
                     record.start_after_requests();
                 }
                 event
+            }
+            // The fault of a system may show only when the nodes of other bases are drained onto it.
+            BaseStep::Fail { reason } if record.rollout.state == RolloutState::Done => {
+                record.good = record.previous.take();
+                fail(record, base, &reason, at)
             }
             _ if !is_in_progress => return Err(RolloutRejection::Over { subject: rolled() }.into()),
             BaseStep::Hold if record.rollout.phase == RolloutPhase::Held => {
@@ -285,15 +306,9 @@ impl State {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let requested_at = of(record, &node)?;
         let proven = requested_at.system.clone();
-        let uncordoned = requested_at.progress.should_uncordon();
         requested_at.progress = SwitchProgress::Ready { rebooted: requested_at.progress.may_reboot() };
         requested_at.since = at;
-        if let Some(known) = self.nodes.get_mut(&node)
-            && uncordoned
-        {
-            known.draining = false;
-        }
-        self.log(at, system(&node, SystemEvent::Ready { system: proven, uncordoned }));
+        self.log(at, system(&node, SystemEvent::Ready { system: proven }));
         Ok(Effect::Basis)
     }
 

@@ -15,12 +15,12 @@ pub enum SystemEvent {
     },
     /// The node is being drained, because the new system requires a reboot.
     Draining,
+    /// The node takes replicas again after its reboot.
+    Uncordoned,
     /// The node runs the system and is healthy.
     Ready {
         /// The store path of the NixOS system.
         system: StorePath,
-        /// True if the node was uncordoned after its reboot.
-        uncordoned: bool,
     },
     /// The node failed after the rollout had finished, and keeps the system that it has.
     Skipped {
@@ -54,7 +54,11 @@ impl SystemEvent {
     pub(super) const fn kind(&self) -> EventKind {
         match self {
             Self::Requested { .. } | Self::Ready { .. } | Self::Skipped { .. } => EventKind::Rollout,
-            Self::Draining | Self::Returned { .. } | Self::RolledBack { .. } | Self::Failed { .. } => EventKind::Node,
+            Self::Draining
+            | Self::Uncordoned
+            | Self::Returned { .. }
+            | Self::RolledBack { .. }
+            | Self::Failed { .. } => EventKind::Node,
         }
     }
 
@@ -62,10 +66,8 @@ impl SystemEvent {
         match self {
             Self::Requested { system } => format!("switching to {}", system.short()),
             Self::Draining => "draining: the new system requires a reboot".into(),
-            Self::Ready { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
-            Self::Ready { system, uncordoned: true } => {
-                format!("runs {} and is healthy; uncordoned", system.short())
-            }
+            Self::Uncordoned => "uncordoned after its reboot".into(),
+            Self::Ready { system } => format!("runs {} and is healthy", system.short()),
             Self::Skipped { reason } => format!("skipped: {reason}"),
             Self::Returned { system, base } => {
                 format!("rolling back to {}; pinned there until base {base} gets a new system", system.short())

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use icefield_api::{SystemReport, SystemState};
+use icefield_api::{DriverCheck, NodeInfo, SystemReport, SystemState};
 use icefield_lab::require;
 use icefield_nix::Sources;
 use icefield_plan::{GenerationNumber, PlannedSystem};
@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::DriverResults;
 use crate::activation::{Activation, ActivationInput, SystemConfig};
 
 const SCRIPT: &str = include_str!("../../../tests/host/host.sh");
@@ -83,7 +84,7 @@ impl FakeHost {
         PlannedSystem {
             path: self.system(version),
             requested_at: Timestamp::from_millis(requested_at),
-            reboot: false,
+            reboot: Default::default(),
             drained: false,
             healthy_for: Millis::new(200),
             confirm: Millis::new(4_000),
@@ -133,6 +134,7 @@ impl Running {
             desired: Some(desired),
             planned: replicas.clone(),
             healthy: replicas,
+            drivers: None,
         });
     }
 
@@ -244,10 +246,33 @@ async fn a_node_that_loses_the_servers_rolls_back_even_after_an_agent_restart() 
     running.end().await;
     let mut running = host.start();
     running.request_activation(host.desired("v2", 1));
-    let report = running.until(false, is_final).await;
+    running.until(false, |report| report.running == Some(host.system("v1"))).await;
+    let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack);
     assert_eq!(report.message, "not confirmed within 4s: no server is reachable");
     host.assert_fully_active("v1");
+}
+
+#[tokio::test]
+async fn a_system_whose_drivers_fail_is_rolled_back_unless_they_failed_before() {
+    let host = FakeHost::with(&["v1", "v2"]);
+    let mut running = host.start();
+    let results = |check: DriverCheck| {
+        let info = NodeInfo { driver_checks: [("container".parse().unwrap(), check)].into(), ..NodeInfo::default() };
+        Some(DriverResults { info, began: Uptime::now(), is_final: true })
+    };
+    let broken = || DriverCheck::Failed("crun exits".into());
+    for (request, before, end) in
+        [(1, DriverCheck::Passed, SystemState::RolledBack), (2, broken(), SystemState::Active)]
+    {
+        let desired = Some(PlannedSystem { confirm: Millis::new(600_000), ..host.desired("v2", request) });
+        running.input.send_replace(ActivationInput { desired, drivers: results(before), ..ActivationInput::default() });
+        running.until(true, |report| report.message.as_str() == "its drivers are being checked").await;
+        running.input.send_modify(|input| input.drivers = results(broken()));
+        assert_eq!(running.until(true, is_final).await.state, end);
+    }
+    let failure = running.reports.borrow().last_failure.clone().unwrap();
+    assert_eq!(failure.message.as_str(), "the container driver fails its check: crun exits");
 }
 
 #[tokio::test]
@@ -281,7 +306,7 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
     // As with systemd-run, the started command keeps running when this one is killed.
     let script = r#"
         echo begun >> "$NIX_HOST/turns"
-        case "$1" in *-v2/*) until [ -e "$NIX_HOST/go" ]; do sleep 0.02; done ;; esac
+        case "$*" in *-v2/*) until [ -e "$NIX_HOST/go" ]; do sleep 0.02; done ;; esac
         echo "whoever reads this"
         "$@" && echo done >> "$NIX_HOST/turns""#;
     let switch: Vec<String> = ["setsid", "--wait", "sh", "-c", script, "sh"].map(str::to_owned).to_vec();
@@ -300,15 +325,32 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
     fs::write(host.path("go"), "").unwrap();
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Active, "{}", report.message);
-    assert_eq!(turns(), "begun\ndone\nbegun\ndone\n");
+    assert_eq!(turns(), "begun\ndone\n");
     host.assert_fully_active("v2");
     running.request_activation(host.desired("v1", 2));
     running.until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final()).await;
 
+    // Nor is a switch repeated that has failed. Its output outlasts the rollback.
+    fs::remove_file(host.path("go")).unwrap();
+    fs::remove_file(host.path("turns")).unwrap();
+    host.inject_failure("switch v2 fail\n");
+    let desired = PlannedSystem { confirm: Millis::new(600_000), ..host.desired("v2", 3) };
+    running.request_activation(desired.clone());
+    running.until(true, |_| turns() == "begun\n").await;
+    running.end().await;
+    let mut running = start();
+    running.request_activation(desired);
+    fs::write(host.path("go"), "").unwrap();
+    let report = running.until(true, is_final).await;
+    assert!(report.message.contains("whoever reads this; switch goes wrong"), "{}", report.message);
+    assert_eq!(turns(), "begun\nbegun\ndone\n");
+    assert!(fs::read_to_string(host.path("data/activation-log")).unwrap().contains("goes wrong"));
+    host.inject_failure("");
+
     // A switch that hangs does not get more time because there is a new agent.
     fs::remove_file(host.path("go")).unwrap();
     fs::remove_file(host.path("turns")).unwrap();
-    let desired = PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 3) };
+    let desired = PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 4) };
     running.request_activation(desired.clone());
     running.until(true, |_| turns() == "begun\n").await;
     running.end().await;
