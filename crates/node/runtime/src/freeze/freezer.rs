@@ -11,7 +11,7 @@ use crate::process::{Process, signal_threads};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Keeps processes frozen until it is dropped: with the freezer of cgroup v2 where they have one, and with SIGSTOP elsewhere.
+/// Keeps processes frozen until it is dropped: with the freezer of cgroup v2 where that works, and with SIGSTOP elsewhere.
 #[derive(Debug)]
 pub(super) struct Freezer<'a> {
     processes: &'a ReplicaProcesses,
@@ -78,8 +78,9 @@ impl Drop for Freezer<'_> {
 
 /// Thaws everything that a killed [`Freezer`] may have frozen.
 pub(super) fn thaw_all(processes: &ReplicaProcesses) {
-    let groups = processes.freezable_groups();
-    let mut entries: Vec<_> = processes.outside_of(&groups).into_values().collect();
+    // Kernel threads come and go, so it may have used either method for any cgroup.
+    let groups = processes.groups_with_freezer();
+    let mut entries: Vec<_> = processes.outside_of(&[]).into_values().collect();
     entries.sort_by_key(|entry| entry.start);
     let stopped = entries.iter().filter_map(|entry| Process::of_entry(entry).ok()).collect();
     drop(Freezer { processes, groups, stopped });

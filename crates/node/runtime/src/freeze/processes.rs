@@ -34,11 +34,21 @@ impl ReplicaProcesses {
     }
 
     /// Returns the cgroups that have a freezer. That of cgroup v1 is not used: its processes cannot be killed, and so not fenced.
-    pub(super) fn freezable_groups(&self) -> Vec<PathBuf> {
+    pub(super) fn groups_with_freezer(&self) -> Vec<PathBuf> {
         self.groups.iter().filter(|group| group.join("cgroup.freeze").exists()).cloned().collect()
     }
 
-    /// Returns the processes outside of the cgroups `frozen`, by PID.
+    /// Returns the cgroups that can be frozen now. One with a kernel thread never reports that it is, and the KVM of Linux 6.1 puts one
+    /// into the cgroup of each VM.
+    pub(super) fn freezable_groups(&self) -> Vec<PathBuf> {
+        // Within a PID namespace, a kernel thread is listed as 0.
+        let is_kernel_thread = |pid| pid == 0 || Entry::read(pid).is_ok_and(|entry| entry.is_kernel_thread);
+        let mut groups = self.groups_with_freezer();
+        groups.retain(|group| !members_of(std::slice::from_ref(group)).into_iter().any(is_kernel_thread));
+        groups
+    }
+
+    /// Returns the processes outside of the cgroups `frozen`, by PID. Kernel threads are omitted: they ignore signals, and write no files.
     pub(super) fn outside_of(&self, frozen: &[PathBuf]) -> BTreeMap<u32, Entry> {
         let all = table::all();
         let mut children = BTreeMap::<u32, Vec<u32>>::new();
@@ -60,7 +70,7 @@ impl ReplicaProcesses {
             |pid| !containers.is_empty() && pid_namespace(pid).is_some_and(|other| containers.contains(&other));
         let frozen = members_of(frozen);
         all.into_iter()
-            .filter(|entry| !frozen.contains(&entry.pid))
+            .filter(|entry| !entry.is_kernel_thread && !frozen.contains(&entry.pid))
             .filter(|entry| members.contains(&entry.pid) || is_in_container(entry.pid))
             .map(|entry| (entry.pid, entry))
             .collect()

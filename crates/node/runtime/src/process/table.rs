@@ -1,5 +1,8 @@
 use std::io;
 
+/// The flag of a kernel thread, from `linux/sched.h`.
+const PF_KTHREAD: u32 = 0x0020_0000;
+
 /// The fields of `/proc/PID/stat` that are needed here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -11,6 +14,7 @@ pub(crate) struct Entry {
     /// The process group ID.
     pub(crate) group: u32,
     pub(crate) session: u32,
+    pub(crate) is_kernel_thread: bool,
     /// The start time, in clock ticks since boot.
     pub(crate) start: u64,
 }
@@ -42,6 +46,7 @@ impl Entry {
             parent: fields.get(1)?.parse().ok()?,
             group: fields.get(2)?.parse().ok()?,
             session: fields.get(3)?.parse().ok()?,
+            is_kernel_thread: fields.get(6)?.parse::<u32>().ok()? & PF_KTHREAD != 0,
             start: fields.get(19)?.parse().ok()?,
         })
     }
@@ -72,9 +77,23 @@ mod tests {
     #[test]
     fn a_name_with_parentheses_does_not_mislead() {
         let stat = "42 (a) S 9 (b) R 7 42 41 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 98765 1 1 1";
-        let expected =
-            Entry { pid: 42, name: "a) S 9 (b".into(), state: 'R', parent: 7, group: 42, session: 41, start: 98765 };
+        let expected = Entry {
+            pid: 42,
+            name: "a) S 9 (b".into(),
+            state: 'R',
+            parent: 7,
+            group: 42,
+            session: 41,
+            is_kernel_thread: false,
+            start: 98765,
+        };
         assert_eq!(Entry::parse(stat), Some(expected));
+    }
+
+    #[test]
+    fn a_kernel_thread_is_recognized() {
+        let stat = "2 (kthreadd) S 0 0 0 0 -1 2129984 0 0 0 0 0 0 0 0 20 0 1 0 4 0 0";
+        assert!(Entry::parse(stat).unwrap().is_kernel_thread);
     }
 
     #[test]
