@@ -86,7 +86,9 @@ impl Run {
             "container-qemu" => {
                 "Podman, QEMU, mke2fs, ip, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
             }
-            "container-firecracker" => "Podman, Firecracker, /dev/kvm, mke2fs, ip, and $ICEFIELD_GUEST_KERNEL",
+            "container-firecracker" => {
+                "Podman, Firecracker, /dev/kvm, mke2fs, ip, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
+            }
             _ => return None,
         })
     }

@@ -47,10 +47,10 @@ pub(super) async fn is_listening() -> bool {
     UnixStream::connect(SOCKET).await.is_ok()
 }
 
-/// Configures and boots the VM through the Firecracker API.
-pub(super) async fn boot(hardware: &Hardware, identity: &Path, nics: &[Nic]) -> io::Result<()> {
+/// Configures and boots the VM through the Firecracker API. It has loaded the uncompressed `kernel` when this returns.
+pub(super) async fn boot(hardware: &Hardware, kernel: &Path, identity: &Path, nics: &[Nic]) -> io::Result<()> {
     put("/machine-config", json!({"vcpu_count": hardware.vcpus, "mem_size_mib": hardware.memory.get() >> 20})).await?;
-    let mut source = json!({"kernel_image_path": hardware.kernel, "boot_args": hardware.cmdline});
+    let mut source = json!({"kernel_image_path": kernel, "boot_args": hardware.cmdline});
     if let Some(initrd) = &hardware.initrd {
         source["initrd_path"] = json!(initrd);
     }

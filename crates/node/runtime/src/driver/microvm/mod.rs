@@ -6,7 +6,7 @@
 //! - `boot` finds or generates the files that a unit boots from, using `disks`.
 //! - `spec` describes the virtual machine of one replica.
 //! - `run` is the monitor's main loop, and `identity` writes the config drive.
-//! - `qemu` and `firecracker` start and control the VMMs; `snapshot` saves a booted kernel.
+//! - `qemu` and `firecracker` start and control the VMMs; `kernel` extracts a compressed kernel, and `snapshot` saves a booted one.
 //! - `network` connects the guest, and `client` talks to the guest agent.
 
 mod boot;
@@ -14,6 +14,7 @@ mod client;
 mod disks;
 mod firecracker;
 mod identity;
+mod kernel;
 mod network;
 mod qemu;
 mod run;

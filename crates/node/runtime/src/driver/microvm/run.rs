@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::identity::{IdentityDisk, archive};
+use super::kernel::ExtractedKernel;
 use super::network::{Nic, nics};
 use super::qemu::{self, Qmp};
 use super::spec::{Disk, VmSpec};
@@ -93,6 +94,8 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
 
 async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &IdentityDisk) -> io::Result<Pid> {
     firecracker::copy_root(&machine.hardware)?;
+    let extracted = ExtractedKernel::of(&machine.hardware.kernel).context("extract the kernel for Firecracker")?;
+    let kernel = extracted.as_ref().map_or_else(|| machine.hardware.kernel.clone(), ExtractedKernel::path);
     let vmm = monitor.spawn(&mut firecracker::command(&machine.hardware), Stdio::null())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
     while !firecracker::is_listening().await {
@@ -101,7 +104,7 @@ async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &I
             return Err(io::Error::other(format!("Firecracker failed to start: {}", monitor.console.last_line())));
         }
     }
-    firecracker::boot(&machine.hardware, &identity.path(), &nics(machine.bridge.as_ref())).await?;
+    firecracker::boot(&machine.hardware, &kernel, &identity.path(), &nics(machine.bridge.as_ref())).await?;
     Ok(vmm)
 }
 
