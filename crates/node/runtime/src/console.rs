@@ -4,8 +4,10 @@ use std::io::{self, Stdout, Write};
 const MAX_LINE_LENGTH: usize = 1_024;
 /// The maximum number of messages that are kept.
 const MAX_MESSAGES: usize = 16;
+/// The last words of a Linux that halts. It prints the second one, or in older versions the first, if it cannot power off.
+const HALT_MESSAGES: [&str; 2] = ["reboot: System halted", "reboot: Power off not available: System halted instead"];
 
-/// Forwards a sandbox's output to the log, and scans it for readiness, kernel panics and messages from the guest agent.
+/// Forwards a sandbox's output to the log, and scans it for readiness, kernel panics, halts and messages from the guest agent.
 pub(crate) struct Console<W = Stdout> {
     log: W,
     /// True for the serial line of a virtual machine, which ends lines with `\r\n` and carries messages.
@@ -20,6 +22,7 @@ pub(crate) struct Console<W = Stdout> {
     messages: Vec<String>,
     last_line: Vec<u8>,
     panic: Option<String>,
+    has_halt_message: bool,
 }
 
 impl Console {
@@ -39,6 +42,7 @@ impl<W: Write> Console<W> {
             messages: Vec::new(),
             last_line: Vec::new(),
             panic: None,
+            has_halt_message: false,
         }
     }
 
@@ -67,6 +71,11 @@ impl<W: Write> Console<W> {
     /// Returns the guest's kernel panic message, if any.
     pub(crate) fn panic(&self) -> Option<&str> {
         self.panic.as_deref()
+    }
+
+    /// True if a line since the last call says that the guest's kernel has halted. Any program in the guest can print the same.
+    pub(crate) fn take_halt_message(&mut self) -> bool {
+        std::mem::take(&mut self.has_halt_message)
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
@@ -130,6 +139,8 @@ impl<W: Write> Console<W> {
             {
                 self.panic.get_or_insert_with(|| reason.trim().to_owned());
             }
+            let line = self.line.trim_ascii_end();
+            self.has_halt_message |= HALT_MESSAGES.iter().any(|message| line.ends_with(message.as_bytes()));
             std::mem::swap(&mut self.last_line, &mut self.line);
         }
         self.line.clear();
@@ -161,6 +172,20 @@ mod tests {
             let mut console = Console::new(Vec::new());
             chunks.iter().for_each(|chunk| console.write(chunk));
             prop_assert_eq!(console.log, chunks.concat());
+        }
+    }
+
+    #[test]
+    fn a_halt_is_reported_once() {
+        let mut console = Console::new(io::sink());
+        console.watch_serial(None);
+        for (line, is_halt) in [
+            ("[    5.1] reboot: System halted\r\n", true),
+            ("[    5.1] reboot: Restarting system\r\n", false),
+            ("login: [    5.1] reboot: Power off not available: System halted instead\r\n", true),
+        ] {
+            console.write(line.as_bytes());
+            assert_eq!(console.take_halt_message(), is_halt, "{line}");
         }
     }
 

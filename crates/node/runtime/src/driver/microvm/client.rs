@@ -14,6 +14,8 @@ use crate::launch::{DEFERRED_ENV_PREFIX, Task};
 
 /// The time that a guest has to accept a request.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The time that a running kernel has to answer a connection attempt.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval at which the terminal size is polled.
 const RESIZE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -66,6 +68,15 @@ pub(super) fn send(channel: &GuestChannel, action: GuestAction, input: &[u8]) ->
     input.chunks(CHUNK_SIZE).try_for_each(|piece| Frame::Stdin(piece.to_vec()).write(&mut stream))?;
     Frame::StdinEof.write(&mut stream)?;
     Frame::read(&mut stream).map(drop)
+}
+
+/// True if the guest's kernel accepts or refuses a connection. That needs no guest agent.
+pub(super) async fn is_kernel_running(channel: &GuestChannel) -> bool {
+    match tokio::time::timeout(PROBE_TIMEOUT, tokio::net::TcpStream::connect(channel.address)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
 }
 
 fn open(channel: &GuestChannel, action: GuestAction) -> io::Result<TcpStream> {

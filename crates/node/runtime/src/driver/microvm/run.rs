@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use icefield_spec::{Bytes, Vmm, VolumeSource};
-use rustix::process::{Pid, Signal, WaitStatus};
+use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -184,7 +184,15 @@ impl RunningMachine {
                 return Ok(outcome);
             }
             if let Some(status) = monitor.status(self.vmm) {
-                return self.outcome(monitor, status);
+                return match status.exit_status() {
+                    None if monitor.console.panic().is_none() => {
+                        Ok(Outcome::Signalled { signal: status.terminating_signal().unwrap_or_default() })
+                    }
+                    code => self.outcome(monitor, code == Some(0)),
+                };
+            }
+            if self.has_halted(monitor).await {
+                return self.outcome(monitor, true);
             }
             self.network.check(monitor)?;
             match monitor.next(deadline).await? {
@@ -205,6 +213,12 @@ impl RunningMachine {
                 if self.is_stopping { self.machine.guest.program.is_none() } else { self.machine.has_changing_files };
             deadline = repeats.then(|| Instant::now() + INTERVAL);
         }
+    }
+
+    /// True if the guest's kernel has halted. No VMM exits then, and under Firecracker on x86 that is all that a power-off does.
+    async fn has_halted(&self, monitor: &mut Monitor) -> bool {
+        // A program that logs its input must not let a client end the VM.
+        monitor.console.take_halt_message() && !client::is_kernel_running(&self.machine.channel).await
     }
 
     /// Asks the guest to shut down. If it does not, the supervisor kills it after the grace period.
@@ -242,20 +256,20 @@ impl RunningMachine {
         io::Error::other(format!("the guest is not ready after {}{sign}; {last}", self.machine.boot_timeout))
     }
 
-    fn outcome(&self, monitor: &Monitor, status: WaitStatus) -> io::Result<Outcome> {
+    /// Returns the outcome of a VM that has ended. `is_orderly` is false if its VMM has failed.
+    fn outcome(&self, monitor: &Monitor, is_orderly: bool) -> io::Result<Outcome> {
         let last = monitor.console.last_line();
-        let message = match (monitor.console.panic(), status.exit_status()) {
+        let message = match (monitor.console.panic(), is_orderly) {
             (Some(reason), _) => format!("guest kernel panic: {reason}"),
-            (None, None) => return Ok(Outcome::Signalled { signal: status.terminating_signal().unwrap_or_default() }),
-            (None, Some(0)) if !self.is_ready && last.is_empty() => {
+            (None, true) if !self.is_ready && last.is_empty() => {
                 "the guest exited before it was ready, without console output; it may need more memory".to_owned()
             }
-            (None, Some(0)) if !self.is_ready => {
+            (None, true) if !self.is_ready => {
                 format!("the guest exited before it was ready; last console line: {last}")
             }
-            (None, Some(0)) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
-            (None, Some(0)) => "the guest exited without reporting an exit status".to_owned(),
-            (None, Some(_)) => format!("the virtual machine has failed: {last}"),
+            (None, true) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
+            (None, true) => "the guest exited without reporting an exit status".to_owned(),
+            (None, false) => format!("the virtual machine has failed: {last}"),
         };
         Err(io::Error::other(message))
     }
