@@ -24,8 +24,11 @@ use crate::launch::{LaunchSpec, Mount, Outcome, SecretValues};
 use crate::network::helper::NetworkHelpers;
 use crate::time::unix_time;
 
-/// The interval for polling files for changes, and for repeating a shutdown request.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval for polling files for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time until a shutdown request is repeated, because a guest that has just booted may not listen yet. The pauses then grow:
+/// BusyBox's init spends more than a second on each Ctrl-Alt-Del, and shuts down only when no other is pending.
+const MIN_STOP_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Returns the path of a volume's disk image.
 pub(super) fn volume_disk(directory: &Path) -> PathBuf {
@@ -62,7 +65,7 @@ pub(super) async fn run(
         Vmm::Qemu => start_qemu(monitor, &machine, &identity).await?,
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
-    let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
+    let running = RunningMachine { machine, vmm, network, versions, is_ready: false, stopping_since: None };
     let outcome = running.wait_for_exit(monitor, spec.memory).await;
     let _ = delete(firecracker::ROOT_COPY.as_ref());
     outcome
@@ -155,7 +158,7 @@ struct RunningMachine {
     /// The versions of the files that the guest has.
     versions: Vec<Option<(u64, i64, i64)>>,
     is_ready: bool,
-    is_stopping: bool,
+    stopping_since: Option<Instant>,
 }
 
 impl RunningMachine {
@@ -201,17 +204,20 @@ impl RunningMachine {
                 MonitorEvent::Deadline if !self.is_ready => return Err(self.boot_timeout_error(monitor)),
                 MonitorEvent::Reload(_) if !self.is_ready => continue,
                 MonitorEvent::Stop => {
-                    self.is_stopping = true;
+                    self.stopping_since.get_or_insert_with(Instant::now);
                     self.request_stop();
                 }
                 MonitorEvent::Reload(signal) => self.update_files(Some(signal)),
-                MonitorEvent::Deadline if self.is_stopping => self.request_stop(),
+                MonitorEvent::Deadline if self.stopping_since.is_some() => self.request_stop(),
                 MonitorEvent::Deadline => self.update_files(None),
             }
-            // A guest that has just booted may not listen to its power button yet. A program is asked only once.
-            let repeats =
-                if self.is_stopping { self.machine.guest.program.is_none() } else { self.machine.has_changing_files };
-            deadline = repeats.then(|| Instant::now() + INTERVAL);
+            let pause = match self.stopping_since {
+                // A program is asked only once.
+                Some(_) if self.machine.guest.program.is_some() => None,
+                Some(since) => Some(since.elapsed().max(MIN_STOP_INTERVAL)),
+                None => self.machine.has_changing_files.then_some(POLL_INTERVAL),
+            };
+            deadline = pause.map(|pause| Instant::now() + pause);
         }
     }
 
