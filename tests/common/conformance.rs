@@ -177,15 +177,21 @@ impl Node {
 
     /// Waits until `condition` is true of the first replica of a service, and returns that.
     pub(crate) fn until(&self, name: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        let replica = |status: &Value| service(status, name)["replicas"][0].clone();
+        replica(&self.wait_for(what, name, |status| condition(&replica(status))))
+    }
+
+    /// Waits until `condition` is true of the cluster's status, and returns that. A failure shows the log of `name`.
+    pub(crate) fn wait_for(&self, what: &str, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
         // Emulated machines boot slowly while other tests run.
         let started = Instant::now();
         loop {
-            let replica = service(&self.cluster.environment.json(["status", "--json"]), name)["replicas"][0].clone();
-            if condition(&replica) {
-                return replica;
+            let status = self.cluster.environment.json(["status", "--json"]);
+            if condition(&status) {
+                return status;
             }
             let log = || self.cluster.environment.run(["logs", name]).stdout;
-            assert!(started.elapsed() < Duration::from_secs(240), "{name}: not so: {what}: {replica:#}\n{}", log());
+            assert!(started.elapsed() < Duration::from_secs(240), "{name}: not so: {what}: {status:#}\n{}", log());
             std::thread::sleep(Duration::from_millis(200));
         }
     }

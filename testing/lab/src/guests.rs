@@ -11,10 +11,11 @@ use std::process::Command;
 use crate::busybox::{BUSYBOX, applets};
 
 /// The modules that a guest loads, if its kernel has them as modules. Ext4 needs `crc32c_generic` without declaring it.
-const MODULES: &str = "virtio_mmio virtio_blk virtio_net virtio_rng button evdev crc32c_generic ext4 9pnet_virtio 9p";
+const MODULES: &str =
+    "virtio_mmio virtio_pci virtio_blk virtio_net virtio_rng button evdev crc32c_generic ext4 9pnet_virtio 9p";
 /// The modules for a PC with bridges, VLANs and gates. A guest loads them if its command line has `modules=network`.
 const NETWORK_MODULES: &str =
-    "virtio_pci veth 8021q bridge sch_taprio sch_mqprio sch_etf sch_ingress cls_u32 cls_flower act_skbedit";
+    "veth 8021q bridge sch_taprio sch_mqprio sch_etf sch_ingress cls_u32 cls_flower act_skbedit";
 
 /// The first program of the initramfs. It is silent unless something fails.
 const INIT: &str = r#"#!/bin/sh
@@ -73,20 +74,6 @@ impl TestKernel {
     /// it 256 MiB. The first call downloads it into `cache`.
     pub fn generic(cache: &Path) -> Self {
         Self::cached(cache, "linux-image-amd64")
-    }
-
-    /// Writes the kernel without compression to the file `to`, as Firecracker needs it. Needs `lz4` or `xz`.
-    ///
-    /// The offsets are those of Linux's boot protocol for x86.
-    pub fn decompress(&self, to: &Path) {
-        let image = fs::read(&self.kernel).expect("cannot read the kernel");
-        let number = |at: usize| image[at..at + 4].iter().rfold(0, |high, byte| (high << 8) | usize::from(*byte));
-        let start = (usize::from(image[0x1f1]) + 1) * 512 + number(0x248);
-        // The last four bytes are the size after decompression.
-        let payload = &image[start..start + number(0x24c) - 4];
-        let program = if payload.starts_with(b"\xfd7zXZ") { "xz" } else { "lz4" };
-        fs::write(to.with_extension("packed"), payload).expect("cannot write the kernel");
-        shell(Path::new("."), &format!("{program} -dc < {:?} > {to:?}", to.with_extension("packed")));
     }
 
     fn cached(cache: &Path, package: &str) -> Self {

@@ -1,4 +1,4 @@
-//! Replicas in virtual machines of their own. QEMU emulates them. Without Firecracker and KVM, a stand-in runs QEMU in its place.
+//! Replicas in virtual machines of their own. QEMU emulates them, also as a stand-in for Firecracker. See [`super::kvm`] for the real one.
 
 use std::fs;
 use std::path::Path;
@@ -12,12 +12,13 @@ use crate::common::conformance::{COMMAND, Node, Subject, conform};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, get, kill, replicas};
 
-/// The init of a guest with a system of its own. It runs the service's script, and passes the power button on to it.
-const INIT: &str = r#"#!/bin/sh
+/// The init of a guest with a system of its own. It runs the service's script, and passes the power button or Ctrl-Alt-Del on to it.
+pub(super) const INIT: &str = r#"#!/bin/sh
 export PATH=/bin
 mount -t tmpfs tmpfs /run && mkdir -p /dev/pts /run/tools && mount -t devpts devpts /dev/pts
 mount -r -t ext4 LABEL=icefield-tools /run/tools && /run/tools/guest setup || poweroff -f
 /run/tools/guest serve &
+trap '' INT; echo 0 > /proc/sys/kernel/ctrl-alt-del
 (set -a; . /run/icefield/environment; exec sh -c "$SCRIPT") &
 program=$!
 (head -c 24 /dev/input/event0 > /dev/null; kill $program) &
@@ -33,7 +34,7 @@ pub(crate) fn cache() -> &'static Path {
 
 /// Gives the agents of an environment Debian's cloud kernel, and puts it beside the file.
 fn use_kernel(environment: &mut TestEnvironment) {
-    icefield_lab::require::programs(&["qemu-system-x86_64", "mke2fs", "lz4", "cpio"]);
+    icefield_lab::require::programs(&["qemu-system-x86_64", "mke2fs", "cpio"]);
     let TestKernel { kernel, initrd } = TestKernel::cloud(cache());
     fs::copy(&kernel, environment.path("kernel")).unwrap();
     fs::copy(&initrd, environment.path("initrd")).unwrap();
@@ -86,26 +87,84 @@ fn a_kernel_with_a_root_in_qemu_conforms() {
     conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
 }
 
+/// Returns a node that has the stand-in for Firecracker.
+fn node_with_stand_in(number: u8) -> Node {
+    let mut node = node(number);
+    let environment = &mut node.cluster.environment;
+    // The users of services may not be able to reach the target directory.
+    let stand_in = environment.write("bin/firecracker", "");
+    let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
+    super::run(Command::new("install").arg(built).arg(&stand_in));
+    environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    node.join(&[]);
+    node
+}
+
 #[test]
 fn a_kernel_with_a_root_in_firecracker_conforms() {
-    let mut node = node(53);
-    let environment = &mut node.cluster.environment;
-    TestKernel::cloud(cache()).decompress(&environment.path("vmlinux"));
-    let has_firecracker = Command::new("firecracker").arg("--version").output().is_ok();
-    if has_firecracker && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
-        environment.set("ICEFIELD_NO_KVM", "0");
-        // Firecracker does not support power-off; it exits when its guest reboots.
-        write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
-    } else {
-        // The users of services may not be able to reach the target directory.
-        let stand_in = environment.write("bin/firecracker", "");
-        let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
-        super::run(Command::new("install").arg(built).arg(&stand_in));
-        environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
-    }
+    let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
+    conform(&mut node_with_stand_in(53), &Subject { run, memory: 160, reports_exit: false, has_limits: false });
+}
+
+/// The configuration of BusyBox's own init, which handles one signal a second.
+const INITTAB: &str = "::sysinit:/etc/rc\n::ctrlaltdel:/bin/reboot\n::shutdown:/bin/echo clean shutdown\n";
+const RC: &str = r#"#!/bin/sh
+mount -t tmpfs tmpfs /run && mkdir /run/tools && mount -r -t ext4 LABEL=icefield-tools /run/tools
+/run/tools/guest setup
+/run/tools/guest serve &
+echo icefield: ready
+. /run/icefield/environment
+eval "$SCRIPT"
+"#;
+
+/// Declares a `service` or a `job` named "vm", whose guest has BusyBox's init and runs `script` when it is ready.
+pub(super) fn apply_busybox_guest(node: &Node, kind: &str, vmm: &str, script: &str) {
+    let environment = &node.cluster.environment;
+    write_busybox_root(&environment.path("system"), "#!/bin/sh\nexec /bin/init\n");
+    environment.write("system/etc/inittab", INITTAB);
+    write_script(&environment.path("system/etc/rc"), RC);
+    let run = format!("microvm(kernel = \"kernel\", initrd = \"initrd\", root = directory(\"system\"), vmm = {vmm:?})");
+    node.declare(&format!(
+        "{kind}(\"vm\", run = {run}, env = {{\"SCRIPT\": {script:?}}}, memory = \"160MiB\", stop_grace = \"2m\")\n"
+    ));
+    node.apply(&[]);
+}
+
+/// Checks that a job succeeds when its guest ends with `command`, and not when a program only prints the kernel's last words.
+pub(super) fn check_job_ends_with(node: &Node, vmm: &str, command: &str) {
+    let script = format!("echo '[    1.000000] reboot: System halted'; sleep 10; echo still here; sleep 1; {command}");
+    apply_busybox_guest(node, "job", vmm, &script);
+    let log = || node.cluster.environment.run(["logs", "vm"]).stdout;
+    node.wait_for("the job has succeeded", "vm", |status| status["jobs"][0]["succeeded"] == true);
+    assert!(log().contains("still here") && log().trim_end().ends_with("System halted"), "{}", log());
+}
+
+/// Checks that the running guest of [`apply_busybox_guest`] gets to its shutdown actions.
+pub(super) fn check_clean_shutdown(node: &Node) {
+    let first = node.healthy("vm");
+    node.ok(&["service", "restart", "vm/0", "--no-wait"]);
+    node.until("vm", "restarted", |replica| replica["pid"].is_u64() && replica["pid"] != first["pid"]);
+    let log = node.ok(&["logs", "vm/0"]);
+    assert!(log.contains("clean shutdown"), "{log}");
+}
+
+#[test]
+fn a_guest_that_powers_off_in_firecracker_has_exited() {
+    check_job_ends_with(&node_with_stand_in(58), "firecracker", "poweroff -f");
+}
+
+#[test]
+fn a_guest_that_halts_in_qemu_has_exited() {
+    let mut node = node(59);
     node.join(&[]);
-    let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
-    conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
+    check_job_ends_with(&node, "qemu", "halt -f");
+}
+
+#[test]
+fn busybox_init_shuts_down_cleanly_in_firecracker() {
+    let node = node_with_stand_in(60);
+    apply_busybox_guest(&node, "service", "firecracker", "true");
+    check_clean_shutdown(&node);
 }
 
 const FAILURES: &str = r#"

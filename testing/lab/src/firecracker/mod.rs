@@ -1,10 +1,11 @@
 //! A stand-in for Firecracker, for machines without KVM. It checks requests against the API of Firecracker 1.17, and
 //! emulates the machine that they describe. Needs `qemu-system-x86_64` and `setpriv`.
 //!
-//! It knows only the requests that Icefield makes. Unlike with Firecracker, `SendCtrlAltDel` presses a power button, and
-//! a guest that powers off ends the process.
+//! It knows only the requests that Icefield makes. As with Firecracker 1.16, the kernel must be uncompressed, and the machine has a
+//! keyboard controller but no power management: a guest that powers off only halts. Unlike there, its devices are on a PCI bus.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -168,7 +169,7 @@ impl Request {
 enum Effect {
     Nothing,
     Start,
-    PressButton,
+    PressKeys,
 }
 
 /// The machine as the requests so far describe it.
@@ -186,9 +187,12 @@ impl Description {
         match (body["action_type"].as_str(), is_running) {
             (None | Some("InstanceStart"), true) => Err("not allowed after the start".into()),
             (Some("InstanceStart"), false) if self.all("boot-source").next().is_none() => Err("no kernel".into()),
+            (Some("InstanceStart"), false) if !self.all("boot-source").all(has_elf_kernel) => {
+                Err("Invalid Elf magic number".into())
+            }
             (Some("InstanceStart"), false) => Ok(Effect::Start),
             (Some(_), false) => Err("not allowed before the start".into()),
-            (Some("SendCtrlAltDel"), true) => Ok(Effect::PressButton),
+            (Some("SendCtrlAltDel"), true) => Ok(Effect::PressKeys),
             (Some(_), true) => Ok(Effect::Nothing),
             (None, false) if is_root(&body) && has_other_root => Err("there is a root device already".into()),
             (None, false) => {
@@ -207,7 +211,7 @@ impl Description {
 
     /// Returns the arguments of a QEMU that has its control connection as its standard input.
     fn qemu_arguments(&self) -> Vec<String> {
-        const FIXED: &str = "-machine microvm,acpi=on,rtc=on -accel tcg,tb-size=64 -cpu max -nodefaults -no-user-config \
+        const FIXED: &str = "-machine pc,acpi=off -accel tcg,tb-size=64 -cpu max -nodefaults -no-user-config \
             -no-reboot -display none -chardev file,id=console,path=/dev/stdout,append=on -serial chardev:console \
             -chardev socket,id=control,fd=0 -mon chardev=control,mode=control";
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -228,25 +232,24 @@ impl Description {
             if let Some(initrd) = source.get("initrd_path") {
                 add("-initrd", text(initrd));
             }
-            // This machine has no keyboard controller, and an emulated kernel can hang while it measures its clock.
-            let line = text(&source["boot_args"]).replace("reboot=k", "reboot=t");
-            add("-append", format!("tsc_early_khz=2000000 {root}{line}"));
+            // An emulated kernel can hang while it measures its clock.
+            add("-append", format!("tsc_early_khz=2000000 no_timer_check {root}{}", text(&source["boot_args"])));
         }
         let mut devices = Vec::new();
         for (number, drive) in drives.iter().enumerate() {
             let file = text(&drive["path_on_host"]).replace(',', ",,");
             let read_only = if drive["is_read_only"] == true { "on" } else { "off" };
             add("-drive", format!("id=disk{number},if=none,format=raw,readonly={read_only},file={file}"));
-            devices.push(format!("virtio-blk-device,drive=disk{number}"));
+            devices.push(format!("virtio-blk-pci,drive=disk{number}"));
         }
         for (number, interface) in self.all("network-interfaces").enumerate() {
             let tap = text(&interface["host_dev_name"]);
             add("-netdev", format!("tap,id=net{number},ifname={tap},script=no,downscript=no"));
             let address = interface["guest_mac"].as_str().map(|mac| format!(",mac={mac}")).unwrap_or_default();
-            devices.push(format!("virtio-net-device,netdev=net{number}{address}"));
+            devices.push(format!("virtio-net-pci,romfile=,netdev=net{number}{address}"));
         }
-        devices.extend(self.all("entropy").map(|_| "virtio-rng-device".to_owned()));
-        // QEMU fills its buses from the last one down, which is also the order in which the guest names disks.
+        devices.extend(self.all("entropy").map(|_| "virtio-rng-pci".to_owned()));
+        // The guest names its disks in this order.
         for device in devices {
             add("-device", device);
         }
@@ -256,6 +259,12 @@ impl Description {
 
 fn is_root(part: &Value) -> bool {
     part["is_root_device"] == true
+}
+
+fn has_elf_kernel(source: &Value) -> bool {
+    let mut magic = [0; 4];
+    let kernel = File::open(source["kernel_image_path"].as_str().unwrap_or_default());
+    kernel.and_then(|mut kernel| kernel.read_exact(&mut magic)).is_ok() && magic == *b"\x7fELF"
 }
 
 /// A message to the main thread.
@@ -302,8 +311,11 @@ fn run(mut args: impl Iterator<Item = OsString>) -> io::Result<i32> {
         let effect = description.accept(&request, control.is_some());
         match (&effect, &mut control) {
             (Ok(Effect::Start), _) => control = Some(start(&description, sender.clone())?),
-            // QEMU may have just exited.
-            (Ok(Effect::PressButton), Some(control)) => drop(writeln!(control, r#"{{"execute":"system_powerdown"}}"#)),
+            (Ok(Effect::PressKeys), Some(control)) => {
+                let keys = ["ctrl", "alt", "delete"].map(|key| json!({"type": "qcode", "data": key}));
+                // QEMU may have just exited.
+                let _ = writeln!(control, "{}", json!({"execute": "send-key", "arguments": {"keys": keys}}));
+            }
             _ => {}
         }
         let _ = answer.send(effect.map(drop));
@@ -328,16 +340,18 @@ fn serve(mut stream: &UnixStream, events: &Sender<Event>) -> Option<()> {
     }
 }
 
-/// Starts QEMU, which dies with the calling thread, and returns its control connection.
+/// Starts QEMU, which dies with the calling thread, and returns its control connection once it has loaded the kernel.
 fn start(description: &Description, events: Sender<Event>) -> io::Result<UnixStream> {
     let (mut control, theirs) = UnixStream::pair()?;
     writeln!(control, r#"{{"execute":"qmp_capabilities"}}"#)?;
-    let mut replies = control.try_clone()?;
+    let mut replies = BufReader::new(control.try_clone()?);
     let mut qemu = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
         .args(description.qemu_arguments())
         .stdin(OwnedFd::from(theirs))
         .spawn()?;
+    // The greeting, and the reply to the first command.
+    replies.by_ref().lines().take(2).for_each(drop);
     thread::spawn(move || {
         let _ = io::copy(&mut replies, &mut io::sink());
         events.send(Event::Exit(qemu.wait().ok().and_then(|status| status.code()).unwrap_or(1)))

@@ -34,16 +34,19 @@ fn invalid_requests_are_rejected_with_a_reason() {
 #[test]
 fn requests_must_come_in_order() {
     let mut machine = Description::default();
-    let kernel = put("/boot-source", r#"{"kernel_image_path": "/dev/null"}"#);
+    let no_elf = put("/boot-source", r#"{"kernel_image_path": "/dev/zero"}"#);
+    let kernel = put("/boot-source", r#"{"kernel_image_path": "/proc/self/exe"}"#);
     let start = put("/actions", r#"{"action_type": "InstanceStart"}"#);
     let stop = put("/actions", r#"{"action_type": "SendCtrlAltDel"}"#);
     assert!(machine.accept(&start, false).is_err());
+    assert_eq!(machine.accept(&no_elf, false), Ok(Effect::Nothing));
+    assert_eq!(machine.accept(&start, false), Err("Invalid Elf magic number".into()));
     assert_eq!(machine.accept(&kernel, false), Ok(Effect::Nothing));
     assert!(machine.accept(&stop, false).is_err());
     assert_eq!(machine.accept(&start, false), Ok(Effect::Start));
     assert!(machine.accept(&kernel, true).is_err());
     assert!(machine.accept(&start, true).is_err());
-    assert_eq!(machine.accept(&stop, true), Ok(Effect::PressButton));
+    assert_eq!(machine.accept(&stop, true), Ok(Effect::PressKeys));
 }
 
 #[test]
