@@ -1,7 +1,5 @@
 //! A service whose files reveal a backup that was not taken at one instant.
 
-use std::fs;
-
 use icefield_lab::require;
 
 use super::conformance::Node;
@@ -38,9 +36,8 @@ def counter(run, writer, **more):
 pub(crate) fn deploy(node: &Node, declarations: &str) {
     require::program("restic");
     let target = node.data().join("target");
-    fs::create_dir_all(&target).unwrap();
     // The agent may not be root.
-    fs::set_permissions(&target, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    node.output_of(&format!("mkdir -p -m 777 {target:?}"));
     node.declare(&format!("TARGET = directory_target({target:?})\n{PRELUDE}\n{declarations}\n"));
     node.ok(&["apply", "--yes", "--impure"]);
 }
@@ -73,6 +70,6 @@ pub(crate) fn check_consistency(node: &Node) -> String {
     assert_eq!(found.len(), 40);
     assert!(found.iter().rev().is_sorted() && found[0] - found[39] <= 1, "inconsistent: {found:?}");
     assert!(found[39] >= acknowledged, "{found:?} is older than {acknowledged}");
-    wait_for("the copies are deleted", || fs::read_dir(node.data().join("volumes/.incomplete")).unwrap().count() == 0);
+    wait_for("the copies are deleted", || node.output_of(r#"ls -A "$DATA/volumes/.incomplete" 2>&1"#).is_empty());
     method
 }

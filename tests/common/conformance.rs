@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use icefield_lab::require;
 use serde_json::Value;
 
 use super::secure::{SecureCluster, wait_for};
-use super::{Outcome, get, kill, service};
+use super::{Outcome, get, service};
 
 /// The command of all services in these tests. It needs a shell and `busybox`.
 pub(crate) const COMMAND: &str = r#"["sh", "-c", "eval \"$$SCRIPT\""]"#;
@@ -45,6 +46,9 @@ if var("run", default = "yes") == "failing":
         restart = restart(backoff = "1h", max_backoff = "1h"))
 "#;
 
+/// Runs a script as root on another machine, and returns its output.
+type RemoteShell = Box<dyn Fn(&str) -> String + Sync>;
+
 /// A fleet with one node.
 pub(crate) struct Node {
     pub(crate) cluster: SecureCluster,
@@ -55,6 +59,8 @@ pub(crate) struct Node {
     preparation: String,
     /// The cgroups that an interrupted test has left under the node's name.
     earlier_groups: String,
+    /// The node's machine, unless it is that of the test.
+    remote: Option<RemoteShell>,
 }
 
 /// Lists the cgroups of the replicas of all nodes with the name `$NODE`.
@@ -63,23 +69,47 @@ const LIST_GROUPS: &str = r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE
 impl Node {
     /// Starts a server. The node is `nNUMBER`, and no other test may have the same number.
     pub(crate) fn new(number: u8) -> Self {
+        Self::in_cluster(SecureCluster::start(), number, None)
+    }
+
+    /// Starts a server at `server`, for a node on another machine. That has systemd, and `icefield` in its `PATH`.
+    pub(crate) fn remote(server: Ipv4Addr, address: Ipv4Addr, shell: impl Fn(&str) -> String + Sync + 'static) -> Self {
+        let mut node = Self::in_cluster(SecureCluster::start_at(server), 1, Some(Box::new(shell)));
+        node.set_address(address.to_string());
+        node
+    }
+
+    fn in_cluster(cluster: SecureCluster, number: u8, remote: Option<RemoteShell>) -> Self {
         let mut node = Self {
-            cluster: SecureCluster::start(),
+            cluster,
             name: format!("n{number}"),
             address: format!("127.77.0.{number}"),
             options: Vec::new(),
             preparation: String::new(),
-
             earlier_groups: String::new(),
+            remote,
         };
         node.earlier_groups = node.output_of(LIST_GROUPS);
         node
     }
 
-    /// Runs a script that gets the node's name as `$NODE` and its directory as `$DATA`, and returns its output.
-    fn output_of(&self, script: &str) -> String {
+    /// Runs a script on the node's machine, and returns its output even if it fails. It gets the node's name as `$NODE` and its
+    /// directory as `$DATA`.
+    pub(crate) fn output_of(&self, script: &str) -> String {
+        if let Some(shell) = &self.remote {
+            return shell(&format!(
+                "set +e; exec 2>/dev/null; NODE={} DATA={:?}\n{script}\ntrue",
+                self.name,
+                self.data()
+            ));
+        }
         let output = Command::new("sh").args(["-c", script]).env("DATA", self.data()).env("NODE", &self.name).output();
         String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
+    }
+
+    /// Kills a process of the node with SIGKILL.
+    fn kill(&self, pid: &Value) {
+        assert_eq!(self.output_of(&format!("kill -9 {} && echo killed", pid.as_u64().unwrap())), "killed\n");
     }
 
     /// Starts the node's agent with these options.
@@ -92,6 +122,14 @@ impl Node {
 
     pub(crate) fn start_agent(&mut self) {
         let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
+        if let Some(shell) = &self.remote {
+            let arguments = self.cluster.agent_arguments(&self.name, &["s1"], &options).join(" ".as_ref());
+            let unit = format!("[Service]\nExecStart=icefield {}\nDelegate=yes\nKillMode=process", arguments.display());
+            shell(&format!(
+                "echo '{unit}' > /run/systemd/system/icefield-agent.service; systemctl start icefield-agent"
+            ));
+            return;
+        }
         match self.preparation.as_str() {
             "" => self.cluster.agent(&self.name, &["s1"], &options),
             script => self.cluster.agent_after(&self.name, &options, script),
@@ -127,7 +165,12 @@ impl Node {
     }
 
     pub(crate) fn kill_agent(&mut self) {
-        self.cluster.kill(&self.name);
+        match &self.remote {
+            Some(shell) => {
+                shell("systemctl kill --kill-whom=main --signal=KILL icefield-agent; systemctl stop icefield-agent");
+            }
+            None => self.cluster.kill(&self.name),
+        }
     }
 
     /// Returns the node's address.
@@ -325,14 +368,14 @@ fn replica_survives_its_agent_and_is_restarted(node: &mut Node, web: &Value) {
     assert_eq!((&node.healthy("web")["pid"], node.page(web, "starts").as_deref()), (&web["pid"], Some("started\n")));
 
     let other = |before: &Value, replica: &Value| replica["state"] == "healthy" && replica["pid"] != before["pid"];
-    kill(&web["pid"]);
+    node.kill(&web["pid"]);
     let second = node.until("web", "healed", |replica| other(web, replica));
     assert_eq!(node.page(&second, "starts").as_deref(), Some("started\nstarted\n"), "its volume stays");
     // The supervisor enforces the fencing of a singleton, so no process may outlive it.
     node.kill_agent();
-    let stat = fs::read_to_string(format!("/proc/{}/stat", second["pid"])).unwrap();
-    kill(&stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse::<u64>().unwrap().into());
-    let is_gone = || fs::read(format!("/proc/{}/cmdline", second["pid"])).unwrap_or_default().is_empty();
+    let stat = node.output_of(&format!("cat /proc/{}/stat", second["pid"]));
+    node.kill(&stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse::<u64>().unwrap().into());
+    let is_gone = || node.output_of(&format!("cat /proc/{}/cmdline", second["pid"])).is_empty();
     wait_for("the end of the program", is_gone);
     node.start_agent();
     node.until("web", "healed again", |replica| other(&second, replica));

@@ -17,13 +17,17 @@ use super::run;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The emulator of a small machine. KVM would be ten times faster, but can hang where it does not work.
-const EMULATOR: [&str; 10] =
-    ["qemu-system-x86_64", "-accel", "tcg", "-smp", "1", "-m", "1024", "-nodefaults", "-display", "none"];
+const EMULATOR: [&str; 8] = ["qemu-system-x86_64", "-accel", "tcg", "-smp", "1", "-nodefaults", "-display", "none"];
+
+/// The emulator's options for an ordinary machine, and for one with AMD-V and the memory for guests of its own.
+const SMALL: &[&str] = &["-m", "1024"];
+const WITH_AMD_V: &[&str] = &["-m", "3072", "-cpu", "EPYC,+svm,+npt"];
 
 /// A virtual machine with a disk and an address of its own. It loses its power when this value is dropped.
 pub(crate) struct Guest {
     name: String,
     number: u16,
+    hardware: &'static [&'static str],
     kernel: PathBuf,
     disk: PathBuf,
     console: PathBuf,
@@ -33,12 +37,23 @@ pub(crate) struct Guest {
 impl Guest {
     /// Creates a machine that boots from a copy of the image, and switches it on. Its files are beside the image.
     pub(crate) fn start(hosts: &mut Hosts, image: &Image, name: &str) -> Self {
+        Self::start_with(hosts, image, name, SMALL)
+    }
+
+    /// Like [`start`](Self::start), for a machine that has `/dev/kvm`. Its kernel's KVM is real; the CPU beneath it is emulated.
+    pub(crate) fn start_with_kvm(hosts: &mut Hosts, image: &Image, name: &str) -> Self {
+        let guest = Self::start_with(hosts, image, name, WITH_AMD_V);
+        guest.shell("modprobe kvm_amd; udevadm settle");
+        guest
+    }
+
+    fn start_with(hosts: &mut Hosts, image: &Image, name: &str, hardware: &'static [&'static str]) -> Self {
         let number = hosts.add_guest().unwrap();
         let disk = image.disk.with_file_name(format!("{name}.disk"));
         run(Command::new("cp").arg("--sparse=always").arg(&image.disk).arg(&disk));
         let kernel = image.kernel.clone();
         let console = disk.with_extension("console");
-        let mut guest = Self { name: name.to_owned(), number, kernel, disk, console, emulator: None };
+        let mut guest = Self { name: name.to_owned(), number, hardware, kernel, disk, console, emulator: None };
         guest.power_on(hosts);
         guest
     }
@@ -56,7 +71,7 @@ impl Guest {
         // The emulator exits with its test's thread, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         // With ASLR, the emulator would retranslate a binary each time it starts.
-        command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
+        command.args(EMULATOR).args(self.hardware).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
             "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps no_timer_check net.ifnames=0 \
              systemd.hostname={name} ip={address}:::255.255.0.0::eth0:off"
         ));

@@ -6,7 +6,7 @@ use std::process::Command;
 use super::{debian, run};
 
 /// The packages besides the essential ones. Most tests have the same, because installing them takes minutes.
-const PACKAGES: &str =
+pub(crate) const PACKAGES: &str =
     "kmod,systemd-sysv,udev,podman,crun,netavark,nftables,conntrack,wireguard-tools,slirp4netns,uidmap,catatonit";
 
 /// A disk that was never booted, and its kernel.
@@ -20,6 +20,7 @@ const MAKE: &str = r#"
 cp -a "$DEBIAN" root
 cp -a "$KERNEL/lib/modules" root/usr/lib/modules
 cp "$ICEFIELD" root/usr/local/bin/icefield
+[ ! -d extra ] || cp -r extra/. root
 
 # Whoever connects to port 9 is root. Only the test's own network leads there.
 cat > root/etc/systemd/system/shell.socket <<END
@@ -70,7 +71,7 @@ rm -r root
 "#;
 
 impl Image {
-    /// Creates the image in an empty directory.
+    /// Creates the image in a directory. If that has a directory `extra`, its files are added.
     pub(crate) fn create(directory: &Path) -> Self {
         Self::with_packages(directory, PACKAGES)
     }

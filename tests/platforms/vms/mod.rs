@@ -5,7 +5,7 @@
 //! - [`guest`] is a virtual machine with a root shell.
 //! - [`cluster`] is the cluster that guests join.
 //!
-//! The machines are emulated without KVM, ten times slower than real ones.
+//! The machines are emulated without KVM, ten times slower than real ones. Those of [`kvm`] offer KVM to guests of their own.
 
 mod cluster;
 mod containers;
@@ -13,6 +13,7 @@ mod debian;
 mod flows;
 mod guest;
 mod image;
+mod kvm;
 mod machines;
 mod microvms;
 mod push;
