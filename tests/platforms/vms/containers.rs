@@ -3,8 +3,9 @@
 use icefield_lab::TestImage;
 
 use super::cluster::Cluster;
+use super::debian::Release;
 use super::guest::Guest;
-use super::image::Image;
+use super::image::{Image, PACKAGES};
 use crate::common::get;
 
 const FILE: &str = r#"
@@ -93,4 +94,56 @@ fn containers_of_root_have_limits_and_come_back_after_a_power_cut() {
 #[test]
 fn containers_of_a_user_have_limits_and_come_back_after_a_power_cut() {
     run_as("alice");
+}
+
+const GREEDY: &str = r#"
+cluster("shop", lease = "60s")
+node("one", cpu = 2, memory = "256MiB")
+def program(name, script, cpu = "100m", **more):
+    service(name, run = container(archive("image.tar"), ["sh", "-c", script]), cpu = cpu, memory = "32MiB",
+        update = rolling(healthy_for = "1s", deadline = "10m"), restart = restart(backoff = "1h", max_backoff = "1h"), **more)
+program("hog", "exec busybox awk 'BEGIN { for (text = 1; ; ) text = text text }'")
+program("forks", "sh -c 'while :; do sleep 9999 & done'; exec sleep 9999", memory_limit = "unlimited")
+for name, cpu in [("light", "100m"), ("heavy", "900m")]:
+    program(name, "until [ -e /go ]; do sleep 1; done; echo spinning; while :; do :; done", cpu = cpu)
+"#;
+
+#[test]
+fn memory_processes_and_cpu_are_limited_on_debian_13() {
+    let directory = tempfile::tempdir().unwrap();
+    let image = Image::of(Release::Trixie, directory.path(), PACKAGES);
+    let mut cluster = Cluster::start();
+    let guest = Guest::start(&mut cluster.hosts, &image, "one");
+    assert_eq!(guest.shell("grep ^cgroup /proc/mounts | cut -d ' ' -f 3"), "cgroup2\n");
+    assert!(guest.shell("podman --version; ! command -v runc").starts_with("podman version 5."));
+    cluster.join(&guest, "one");
+    TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
+    cluster.environment.write("icefield.star", GREEDY);
+    // Until this file extends the lease, an emulated machine may be too slow to keep it.
+    cluster.environment.ok(["apply", "--yes", "--no-wait", "--allow-unplaced"]);
+    let log = |service: &str| cluster.environment.run(["logs", service]).stdout;
+    // Returns the last number in the first line of a file of a replica's cgroup.
+    let read = |service: &str, file: &str| -> u64 {
+        let line = guest.shell(&format!("head -n 1 /sys/fs/cgroup/*/icefield/one-*/{service}-0/{file}"));
+        line.split_whitespace().last().unwrap().parse().unwrap()
+    };
+
+    let message = || cluster.replica("hog")["message"].to_string();
+    guest.until("a container is out of memory", |_| message().contains("out of memory (limit 32MiB)"));
+
+    guest.until("a fork fails", |_| log("forks").contains("can't fork"));
+    assert_eq!(read("forks", "pids.peak"), read("forks", "pids.max"));
+
+    for service in ["light", "heavy"] {
+        guest.until("it runs", |_| cluster.replica(service)["state"] == "healthy");
+        cluster.environment.ok(["exec", &format!("{service}/0"), "--", "sh", "-c", ": > /go"]);
+        guest.until("it spins", |_| log(service).contains("spinning"));
+    }
+    // The guest has one CPU. The two share it by their reservations, 1 to 9, however fast it is.
+    let light_before = read("light", "cpu.stat");
+    let heavy_before = read("heavy", "cpu.stat");
+    guest.until("they have competed", |_| read("light", "cpu.stat") - light_before > 1_000_000);
+    let light = read("light", "cpu.stat") - light_before;
+    let heavy = read("heavy", "cpu.stat") - heavy_before;
+    assert!(heavy > 4 * light, "{heavy} µs against {light} µs");
 }

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{debian, run};
+use super::debian::{self, Release};
+use super::run;
 
 /// The packages besides the essential ones. Most tests have the same, because installing them takes minutes.
 pub(crate) const PACKAGES: &str =
@@ -18,7 +19,7 @@ pub(crate) struct Image {
 /// Copies Debian's files to the directory `root`, adds the rest, and writes all to the file `disk`.
 const MAKE: &str = r#"
 cp -a "$DEBIAN" root
-cp -a "$KERNEL/lib/modules" root/usr/lib/modules
+cp -a "$(find "$KERNEL" -path '*/lib/modules')" root/usr/lib/modules
 cp "$ICEFIELD" root/usr/local/bin/icefield
 [ ! -d extra ] || cp -r extra/. root
 
@@ -78,10 +79,15 @@ impl Image {
 
     /// Like [`create`](Self::create), with other packages, separated by commas.
     pub(crate) fn with_packages(directory: &Path, packages: &str) -> Self {
+        Self::of(Release::Host, directory, packages)
+    }
+
+    /// Like [`with_packages`](Self::with_packages), with the packages and the kernel of this release.
+    pub(crate) fn of(release: Release, directory: &Path, packages: &str) -> Self {
         let mut make = Command::new("sh");
         make.args(["-ec", MAKE]).current_dir(directory).env("ICEFIELD", env!("CARGO_BIN_EXE_icefield"));
-        make.env("DEBIAN", debian::installed(packages));
-        run(make.env("KERNEL", debian::extracted("linux-image-cloud-amd64")));
+        make.env("DEBIAN", debian::installed(release, packages));
+        run(make.env("KERNEL", debian::extracted(release, "linux-image-cloud-amd64")));
         Self { kernel: directory.join("kernel"), disk: directory.join("disk") }
     }
 }

@@ -20,7 +20,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The root file system of the machines.
 static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
-    let root = debian::installed(PACKAGES);
+    let root = debian::installed(debian::Release::Host, PACKAGES);
     let _lock = debian::lock_cache();
     run(Command::new("sh").args(["-ec", include_str!("fast-boot.sh")]).current_dir(&root));
     root
