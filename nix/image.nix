@@ -1,5 +1,6 @@
 # The module for machines that boot from an image. The hostname and join token come from a seed; the image has neither.
 {
+  config,
   lib,
   options,
   pkgs,
@@ -96,7 +97,13 @@ in
   # The seed sets the host name and may give an address; all other interfaces use DHCP.
   networking.hostName = lib.mkOverride 900 "";
   networking.useNetworkd = lib.mkDefault true;
+  # A seed names its interface as the kernel does, such as eth0.
+  networking.usePredictableInterfaceNames = lib.mkDefault false;
   # Without cloud-init, the seed comes as a systemd credential, or from the URL on the kernel command line.
   services.cloud-init.enable = lib.mkDefault true;
+  # NixOS runs cloud-init even without a data source. It would ask for one for minutes, while the agent and SSH wait.
+  systemd.services = lib.mkIf config.services.cloud-init.enable (
+    lib.genAttrs [ "cloud-init-local" "cloud-init" "cloud-config" "cloud-final" ] (_: { unitConfig.ConditionCredential = "!icefield.seed"; })
+  );
   services.openssh.enable = lib.mkDefault true;
 }

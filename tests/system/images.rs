@@ -51,6 +51,8 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
         (&disk["variant"], &disk["settings"]["environment"]["systemPackages"]),
         (&json!("icefield-qcow2"), &json!(["htop"]))
     );
+    // Without a data source, cloud-init would hold up the agent for minutes.
+    assert_eq!(disk["units"]["cloud-init"]["unitConfig"]["ConditionCredential"], "!icefield.seed");
     let again = build(&["-D", "count=7"]);
     assert_eq!((&again["origin"], &again["name"]), (&json!("unchanged"), &image["name"]));
     fs::write(&program, "#!/bin/sh\n").unwrap();
@@ -59,7 +61,7 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
     assert!(read(&build(&["--format", "google"]), "disk.tar.gz").contains("google-compute"));
     let netboot = build(&["--format", "netboot"]);
     assert_eq!(read(&netboot, "initrd"), "the whole system");
-    assert!(read(&netboot, "cmdline").ends_with("/init console=ttyS0"));
+    assert!(read(&netboot, "cmdline").ends_with("/init console=ttyS0 net.ifnames=0"), "seeds name eth0 and eth1");
 }
 
 #[test]
