@@ -17,8 +17,10 @@ use crate::system::{Context as _, run};
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
 /// The marker file with the instance ID of the seed whose SSH keys are installed.
 const KEYS_MARKER_FILE: &str = "/etc/icefield/keys-of";
-/// The file with further options for the serial console's login. Images of a root file system read it.
-const CONSOLE_FILE: &str = "/run/icefield-console";
+/// The files in `/run` that log root in on the console: options for the unit that images of a root file system have, and a systemd
+/// credential for NixOS's own unit.
+const CONSOLE_FILES: [(&str, &str); 2] =
+    [("icefield-console", "ICEFIELD_LOGIN=--autologin root\n"), ("credstore/agetty.autologin", "root")];
 
 /// Applies the settings that need no cluster. Keys are written once per seed, so that later manual changes persist.
 pub(super) fn configure_host(seed: &Seed) -> io::Result<()> {
@@ -66,10 +68,19 @@ fn authorize(keys: &[String]) -> io::Result<()> {
 }
 
 fn open_console() -> io::Result<()> {
-    if write_if_changed(CONSOLE_FILE, "ICEFIELD_LOGIN=--autologin root\n")? {
+    if write_console_files("/run")? {
         run(Command::new("systemctl").args(["--no-block", "try-restart", "serial-getty@*.service"]))?;
     }
     Ok(())
+}
+
+/// Writes [`CONSOLE_FILES`] into `directory`. Returns false if they are unchanged.
+fn write_console_files(directory: &str) -> io::Result<bool> {
+    let mut is_changed = false;
+    for (name, text) in CONSOLE_FILES {
+        is_changed |= write_if_changed(&format!("{directory}/{name}"), text)?;
+    }
+    Ok(is_changed)
 }
 
 fn configure(network: &Network) -> io::Result<()> {
@@ -89,4 +100,18 @@ fn write_if_changed(path: &str, text: &str) -> io::Result<bool> {
     }
     Path::new(path).parent().map_or(Ok(()), fs::create_dir_all)?;
     icefield_fs::write_public(path.as_ref(), text.as_bytes()).map(|()| true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unmodified_getty_is_told_once_to_log_root_in() {
+        let run = tempfile::tempdir().unwrap();
+        let write = || write_console_files(run.path().to_str().unwrap()).unwrap();
+        assert!(write());
+        assert_eq!(fs::read_to_string(run.path().join("credstore/agetty.autologin")).unwrap(), "root");
+        assert!(!write(), "a restart of the agent must not end the console's session");
+    }
 }
