@@ -219,6 +219,31 @@ impl HostFacts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::install::{Installation, Step};
+
+    #[test]
+    fn a_git_endpoint_on_nixos_waits_for_the_tools_of_its_base() {
+        let installation = Installation {
+            name: "db".parse().unwrap(),
+            address: [10, 0, 0, 1].into(),
+            server: true,
+            git: true,
+            is_nixos: true,
+            agent: true,
+            rejoins: false,
+            retires_server: false,
+            servers: Vec::new(),
+            packages: Vec::new(),
+            program: Program { path: "icefield".into(), sha256: String::new() },
+            restore: None,
+        };
+        for (missing, starts) in [("git", false), ("bubblewrap", false), ("podman", true)] {
+            let steps =
+                installation.steps(&HostFacts { missing_packages: vec![missing.into()], ..HostFacts::default() });
+            assert_eq!(steps.contains(&Step::StartGit), starts, "{missing}");
+            assert_eq!(steps.contains(&Step::PrepareGit), !starts, "{missing}");
+        }
+    }
 
     #[test]
     fn an_address_is_chosen_only_if_there_is_no_doubt() {

@@ -45,7 +45,15 @@ pub(super) fn enable(unit: &str) -> String {
     format!(
         r"mkdir -p {UNITS}/multi-user.target.wants
         ln -sf ../{unit}.service {UNITS}/multi-user.target.wants/
-        install -d -m 711 /var/lib/icefield
+        {}",
+        write_arguments(unit)
+    )
+}
+
+/// Returns the script that enables only the module's unit, by giving it the arguments of the one in [`UNITS`].
+pub(super) fn write_arguments(unit: &str) -> String {
+    format!(
+        r"install -d -m 711 /var/lib/icefield
         sed -n 's/ \$FIRST_START//; s/^ExecStart=[^ ]* //p' {UNITS}/{unit}.service > {file}
         sync {file}",
         file = arguments_file(unit)

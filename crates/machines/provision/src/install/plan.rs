@@ -59,6 +59,8 @@ pub enum Step {
     StartServer,
     /// Enables and starts the git endpoint.
     StartGit,
+    /// Leaves the git endpoint's arguments to the NixOS module, which brings its tools.
+    PrepareGit,
     /// Enables and starts the agent.
     StartAgent,
 }
@@ -102,7 +104,8 @@ impl Installation {
         }
         let git = adapt(Unit::for_git(path, self.address));
         if self.git && !(keeps_server && facts.runs(&git)) {
-            steps.extend([Step::WriteUnit(git), Step::StartGit]);
+            let needs_base = self.is_nixos && (facts.lacks("git") || facts.lacks("bubblewrap"));
+            steps.extend([Step::WriteUnit(git), if needs_base { Step::PrepareGit } else { Step::StartGit }]);
         }
         let agent = adapt(Unit::for_agent(path, &self.name, self.address, &self.servers));
         if self.agent && (self.rejoins || !(keeps_program && facts.node.is_some() && facts.runs(&agent))) {
@@ -154,6 +157,7 @@ impl Installation {
                 shell.run_with_stdin(&self.start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
             }
             Step::StartGit => shell.run_with_stdin(&self.start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
+            Step::PrepareGit => shell.run(&nixos::write_arguments(Unit::GIT)),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
                 let start = self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins);
@@ -226,6 +230,7 @@ impl fmt::Display for Step {
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
             Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),
             Self::StartGit => write!(f, "enable and start {}", Unit::GIT),
+            Self::PrepareGit => write!(f, "set up {}; it starts with this machine's base", Unit::GIT),
             Self::StartAgent => {
                 write!(f, "enable and start {}; it registers as a name server", Unit::AGENT)
             }

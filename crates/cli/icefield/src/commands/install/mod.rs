@@ -241,7 +241,8 @@ impl InstallArgs {
             | Step::CreateUser
             | Step::Restore(_)
             | Step::WriteUnit(_)
-            | Step::StartGit => {
+            | Step::StartGit
+            | Step::PrepareGit => {
                 return Ok(None);
             }
         };
