@@ -13,6 +13,9 @@ use crate::PushError;
 /// without a network, and so without the flake's inputs.
 const SETTINGS_FILE: &str = "icefield.json";
 
+/// The time for a machine to boot. The default for VMs is too short for a whole NixOS on a node without KVM, and its owner cannot raise it.
+const BOOT_TIMEOUT: &str = "10m";
+
 /// The owner's overrides of the operator's defaults.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -80,7 +83,7 @@ impl FlakeMachine<'_> {
             self.policy.vm_ports.iter().map(entry).collect::<Vec<_>>().join(", ")
         };
         Ok(format!(
-            "service({},\n    run = microvm(nixpkgs = {}, publish = {{{}}}, persistent = {}),\n    \
+            "service({},\n    run = microvm(nixpkgs = {}, publish = {{{}}}, persistent = {}, boot_timeout = \"{BOOT_TIMEOUT}\"),\n    \
              ports = {{{}}}, cpu = \"{}\", memory = \"{}\",\n    volumes = {{{}}},\n)\n",
             quote(self.name.as_str()),
             quote(&format!(".#\"{}\"", self.configuration)),
@@ -159,6 +162,24 @@ mod tests {
         machine
             .root_volume(&serde_json::from_str(settings).unwrap())
             .map_or_else(|error| error.to_string(), Option::unwrap)
+    }
+
+    #[test]
+    fn a_machine_has_time_to_boot_by_emulation() {
+        struct OnlyFlake;
+        impl ProjectFiles for OnlyFlake {
+            fn kind(&self, _: &str) -> ProjectEntry {
+                ProjectEntry::Empty
+            }
+            fn read(&self, _: &str) -> Option<String> {
+                None
+            }
+        }
+        let name = Name::new("web").unwrap();
+        let policy = PushPolicy::default();
+        let machine =
+            FlakeMachine { namespace: &name, name: &name, configuration: "web", policy: &policy, applied: None };
+        assert!(machine.starlark(&OnlyFlake).unwrap().contains(r#"persistent = True, boot_timeout = "10m")"#));
     }
 
     #[test]
