@@ -82,6 +82,11 @@ in
 
   # The console is the replica's log.
   services.journald.console = "/dev/console";
+  boot.kernelParams = [
+    # Otherwise a guest that hangs in its initrd has logged nothing but systemd's queries to a terminal.
+    "rd.systemd.journald.forward_to_console=1"
+    "TERM=dumb"
+  ];
   systemd.services."serial-getty@".enable = false;
 
   systemd.services.icefield-setup = {

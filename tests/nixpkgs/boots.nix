@@ -25,6 +25,7 @@ let
     "the drivers of its devices" = inInitrd [ "virtio_mmio" "virtio_pci" "virtio_blk" "virtio_net" ];
     "the file system of its store" = inInitrd [ config.fileSystems."/nix/store".fsType ];
     "the file system of its root" = config.fileSystems."/".fsType == "tmpfs" || inInitrd [ "ext4" ];
+    "the log of its initrd" = lib.elem "rd.systemd.journald.forward_to_console=1" boot.kernelParams;
     "the ready signal" = starts "icefield-ready.service";
   };
 
@@ -33,6 +34,7 @@ let
       if lib.elem "amazon" config.system.nixos.tags then inInitrd [ "nvme" ] else lib.any inInitrd [ [ "virtio_pci" "virtio_blk" ] [ "hv_storvsc" ] [ "mptspi" ] ];
     "no nixos-rebuild from user data" = !config.systemd.services ? amazon-init;
     "a serial console" = config.virtualisation.vmware.guest.enable || lib.any (lib.hasPrefix "console=ttyS0") boot.kernelParams;
+    "the interface names of seeds" = lib.elem "net.ifnames=0" boot.kernelParams;
     "a boot loader" = isNetboot || boot.loader.grub.enable || boot.loader.systemd-boot.enable;
     "the agent and the rollback timer" = starts "icefield-agent.service" && starts "icefield-rollback.timer";
     "an agent that joins by its seed" = lib.hasInfix "/bin/icefield machine join" config.systemd.services.icefield-agent.script;
