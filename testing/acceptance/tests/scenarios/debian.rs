@@ -51,7 +51,7 @@ fn a_dockerfile_is_pushed_to_debian_13_and_a_broken_runtime_gets_no_replicas() {
     let refusal = operator.try_run(&install).unwrap_err();
     assert!(refusal.contains("fails to run a test workload"), "{refusal}");
     wait_for("the condition", || operator.try_run("icefield status --json | grep driver-failed"));
-    operator.run("icefield service scale app/web 2 --no-wait");
+    operator.run("icefield service scale app/web 2 --no-wait --allow-unplaced");
     wait_for("the explanation", || operator.try_run("icefield explain app/web/1 | grep 'failing driver container'"));
     assert!(replica().starts_with(&before), "the running replica has changed");
     shell.run("umount /usr/bin/crun");

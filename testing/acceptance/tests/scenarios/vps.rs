@@ -59,6 +59,9 @@ fn only_the_gateway_and_public_ports_are_open_to_the_outside() {
     let other = public_machine(&network, "other", "203.0.113.2");
     check_open(vps.shell(), &[80, 2300, 5432, 9999]).unwrap();
     check_open(other.shell(), &[80, 2300]).unwrap();
+    // Debian's systemd-resolved answers LLMNR on all addresses.
+    vps.shell().run("icefield cluster security check | grep 'listens on 0.0.0.0:5355'");
+    vps.shell().run("echo LLMNR=no >> /etc/systemd/resolved.conf; systemctl restart systemd-resolved");
     let report = vps.shell().run("icefield cluster security check");
     assert!(["pass  2.7", "pass  2.8"].iter().all(|item| report.contains(item)), "{report}");
 

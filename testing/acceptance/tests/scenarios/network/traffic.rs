@@ -73,7 +73,8 @@ for port in range(1, 32768):
         probe.settimeout(5)
         if probe.connect_ex(("{node}", port)) == 0: print(port, end=" ")"#
     );
-    assert_eq!(machine.shell().run(&format!("python3 -c '{scan}'")), "22 7701 7702 19000 ");
+    // 5355 is LLMNR of systemd-resolved.
+    assert_eq!(machine.shell().run(&format!("python3 -c '{scan}'")), "22 5355 7701 7702 19000 ");
 }
 
 mod platforms {
