@@ -52,7 +52,7 @@ type RemoteShell = Box<dyn Fn(&str) -> String + Sync>;
 /// A fleet with one node.
 pub(crate) struct Node {
     pub(crate) cluster: SecureCluster,
-    name: String,
+    pub(crate) name: String,
     address: String,
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::guest::Guest;
 use super::image::{Image, PACKAGES};
-use super::microvms::{INIT, apply_busybox_guest, cache, check_clean_shutdown, check_job_ends_with};
+use super::microvms::{INIT, apply_busybox_guest, cache, check_clean_shutdown, check_job_ends_with, driver_checks};
 use crate::common::capture::{check_consistency, deploy};
 use crate::common::conformance::{COMMAND, Node, Subject, conform};
 
@@ -58,6 +58,9 @@ impl KvmNode {
         TestImage::busybox().write_archive(&environment.path("image.tar"));
         write_busybox_root(&environment.path("root"), INIT);
         node.join(&[]);
+        let checks = driver_checks(&node);
+        let driver = if firecracker.is_some() { "microvm-firecracker" } else { "microvm-qemu" };
+        assert_eq!(checks[driver], "passed", "{checks}");
         Self { node, _hosts: hosts, _disks: disks }
     }
 }

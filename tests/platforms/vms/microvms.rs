@@ -90,14 +90,48 @@ fn a_kernel_with_a_root_in_qemu_conforms() {
 /// Returns a node that has the stand-in for Firecracker.
 fn node_with_stand_in(number: u8) -> Node {
     let mut node = node(number);
+    add_stand_in(&mut node);
+    node.join(&[]);
+    node
+}
+
+fn add_stand_in(node: &mut Node) {
     let environment = &mut node.cluster.environment;
     // The users of services may not be able to reach the target directory.
     let stand_in = environment.write("bin/firecracker", "");
     let built = Path::new(env!("CARGO_BIN_EXE_icefield")).with_file_name("examples/firecracker");
     super::run(Command::new("install").arg(built).arg(&stand_in));
     environment.set("PATH", format!("{}:{}", stand_in.parent().unwrap().display(), std::env::var("PATH").unwrap()));
+}
+
+/// Waits until the node has tried its drivers, and returns the results by driver.
+pub(super) fn driver_checks(node: &Node) -> Value {
+    let read = || {
+        let list: Value = serde_json::from_str(&node.ok(&["node", "list", "--json"])).unwrap();
+        let own = list["nodes"].as_array().unwrap().iter().find(|known| known["name"] == node.name.as_str());
+        own.unwrap()["info"]["driver_checks"].clone()
+    };
+    wait_for("the driver checks", || read().as_object().is_some_and(|all| all.values().all(|one| one != "pending")));
+    read()
+}
+
+#[test]
+fn a_vmm_that_cannot_run_a_guest_fails_its_check() {
+    let mut node = node(61);
+    add_stand_in(&mut node);
+    let environment = &mut node.cluster.environment;
+    environment.set("ICEFIELD_NO_DRIVER_CHECKS", "false");
+    // The stand-in runs QEMU too, with another kind of machine.
+    let qemu = r#"#!/bin/sh
+        case "$*" in *microvm*) echo unsupported machine type >&2; exit 1 ;; esac
+        exec /usr/bin/qemu-system-x86_64 "$@""#;
+    write_script(&environment.path("bin/qemu-system-x86_64"), qemu);
     node.join(&[]);
-    node
+    let checks = driver_checks(&node);
+    assert_eq!(checks["microvm-firecracker"], "passed", "{checks}");
+    assert_eq!(checks["microvm-qemu"]["failed"], "the virtual machine has failed: unsupported machine type");
+    fs::remove_file(node.cluster.environment.path("bin/qemu-system-x86_64")).unwrap();
+    wait_for("the retry", || driver_checks(&node)["microvm-qemu"] == "passed");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub struct DriverResults {
 impl DriverResults {
     /// Returns what is known without running a program. `will_check` is true if [`check_drivers`] follows.
     pub(crate) fn initial(drivers: &Drivers, will_check: bool) -> Self {
-        let checked = drivers.with_sandbox().filter(|_| will_check);
+        let checked = drivers.with_check().filter(|_| will_check);
         let info = NodeInfo {
             version: env!("CARGO_PKG_VERSION").into(),
             system: format!("{}-linux", std::env::consts::ARCH).into(),
@@ -74,7 +74,7 @@ pub(crate) async fn check_drivers(
     let mut retries = 0;
     loop {
         let began = Uptime::now();
-        for driver in drivers.with_sandbox() {
+        for driver in drivers.with_check() {
             let Some((_, state)) = info.driver_checks.iter_mut().find(|(name, _)| name.as_str() == driver.name())
             else {
                 continue;

@@ -69,8 +69,8 @@ pub trait Driver: Sync {
         true
     }
 
-    /// True if the driver's replicas are containers or virtual machines.
-    fn has_sandbox(&self) -> bool {
+    /// True if the driver implements [`Self::check`], as those of containers and virtual machines do.
+    fn has_check(&self) -> bool {
         false
     }
 
@@ -211,8 +211,8 @@ impl Drivers {
     }
 
     /// Returns the drivers that [`Driver::check`] can try.
-    pub fn with_sandbox(&self) -> impl Iterator<Item = &'static dyn Driver> {
-        self.available.iter().copied().filter(|driver| driver.has_sandbox())
+    pub fn with_check(&self) -> impl Iterator<Item = &'static dyn Driver> {
+        self.available.iter().copied().filter(|driver| driver.has_check())
     }
 
     /// Returns the driver for a unit, or says what the machine needs for it.

@@ -72,7 +72,7 @@ impl Driver for ContainerDriver {
         host.has_tools(&["podman"]) && (*self == Self::Application || host.has_nix() && geteuid().is_root())
     }
 
-    fn has_sandbox(&self) -> bool {
+    fn has_check(&self) -> bool {
         true
     }
 

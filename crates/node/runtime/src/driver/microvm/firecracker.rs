@@ -42,13 +42,20 @@ pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
     run_tool_with_disk_guard(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy the root disk")
 }
 
-/// True if Firecracker accepts requests.
-pub(super) async fn is_listening() -> bool {
-    UnixStream::connect(SOCKET).await.is_ok()
+/// True if Firecracker accepts requests at `socket`.
+pub(super) async fn is_listening(socket: &Path) -> bool {
+    UnixStream::connect(socket).await.is_ok()
 }
 
-/// Configures and boots the VM through the Firecracker API. It has loaded the uncompressed `kernel` when this returns.
-pub(super) async fn boot(hardware: &Hardware, kernel: &Path, identity: &Path, nics: &[Nic]) -> io::Result<()> {
+/// Configures and boots the VM through the API at `socket`. It has loaded the uncompressed `kernel` when this returns.
+pub(super) async fn boot(
+    socket: &Path,
+    hardware: &Hardware,
+    kernel: &Path,
+    identity: &Path,
+    nics: &[Nic],
+) -> io::Result<()> {
+    let put = async |path: &str, body| put(socket, path, body).await;
     put("/machine-config", json!({"vcpu_count": hardware.vcpus, "mem_size_mib": hardware.memory.get() >> 20})).await?;
     let mut source = json!({"kernel_image_path": kernel, "boot_args": hardware.cmdline});
     if let Some(initrd) = &hardware.initrd {
@@ -81,12 +88,12 @@ pub(super) async fn boot(hardware: &Hardware, kernel: &Path, identity: &Path, ni
 
 /// Asks the guest to shut down. Firecracker has no ACPI power button, but exits when the guest reboots.
 pub(super) async fn shut_down() -> io::Result<()> {
-    put("/actions", json!({"action_type": "SendCtrlAltDel"})).await
+    put(SOCKET.as_ref(), "/actions", json!({"action_type": "SendCtrlAltDel"})).await
 }
 
-async fn put(path: &str, body: Value) -> io::Result<()> {
+async fn put(socket: &Path, path: &str, body: Value) -> io::Result<()> {
     let exchange = async {
-        let stream = TokioIo::new(UnixStream::connect(SOCKET).await?);
+        let stream = TokioIo::new(UnixStream::connect(socket).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
         tokio::spawn(connection);
         let request = hyper::Request::put(path).header(HOST, "localhost").header(CONTENT_TYPE, "application/json");

@@ -8,8 +8,10 @@
 //! - `run` is the monitor's main loop, and `identity` writes the config drive.
 //! - `qemu` and `firecracker` start and control the VMMs; `kernel` extracts a compressed kernel, and `snapshot` saves a booted one.
 //! - `network` connects the guest, and `client` talks to the guest agent.
+//! - `check` proves that the machine can run a guest.
 
 mod boot;
+mod check;
 mod client;
 mod disks;
 mod firecracker;
@@ -22,6 +24,7 @@ mod snapshot;
 mod spec;
 
 use std::io;
+use std::path::PathBuf;
 
 use icefield_spec::{Unit, Vmm};
 
@@ -63,6 +66,14 @@ impl Driver for MicrovmDriver {
         };
         let has_guest = !self.runs_images || (host.kernel.is_some() && host.has_tools(&["podman"]));
         has_vmm && has_guest && host.has_tools(&["mke2fs", "ip"])
+    }
+
+    fn has_check(&self) -> bool {
+        cfg!(target_arch = "x86_64")
+    }
+
+    fn check(&self, host: &DriverHost, _groups: &[PathBuf]) -> io::Result<()> {
+        check::run_tiny_guest(host, self.vmm)
     }
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {

@@ -101,13 +101,14 @@ async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &I
     let kernel = extracted.as_ref().map_or_else(|| machine.hardware.kernel.clone(), ExtractedKernel::path);
     let vmm = monitor.spawn(&mut firecracker::command(&machine.hardware), Stdio::null())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
-    while !firecracker::is_listening().await {
+    let socket = Path::new(qemu::SOCKET);
+    while !firecracker::is_listening(socket).await {
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(1))).await?;
         if event == MonitorEvent::Stop || monitor.status(vmm).is_some() || Instant::now() > deadline {
             return Err(io::Error::other(format!("Firecracker failed to start: {}", monitor.console.last_line())));
         }
     }
-    firecracker::boot(&machine.hardware, &kernel, &identity.path(), &nics(machine.bridge.as_ref())).await?;
+    firecracker::boot(socket, &machine.hardware, &kernel, &identity.path(), &nics(machine.bridge.as_ref())).await?;
     Ok(vmm)
 }
 
