@@ -126,6 +126,8 @@ fn no_replica_is_replaced_on_a_node_while_it_switches() {
 #[test]
 fn a_plan_counts_the_drivers_that_a_base_brings_and_the_service_waits_for_them() {
     let mut world = settled();
+    world.apply(&Spec { services: Default::default(), ..fleet("v1") });
+    world.until(60_000, |world| world.state.services.is_empty());
     let mut spec = fleet("stuck");
     spec.services.get_mut("web").unwrap().unit.run =
         Run::Nixos(Box::new(NixosContainer { ephemeral: true, ..Default::default() }));
@@ -137,7 +139,8 @@ fn a_plan_counts_the_drivers_that_a_base_brings_and_the_service_waits_for_them()
     world.apply(&spec);
     world.run(15_000);
     assert_eq!(world.rollout(), RolloutState::Progressing);
-    assert!(format!("{:?}", world.status()).contains("waiting for a new system that has its driver"));
+    let summary = world.summary().join("\n");
+    assert!(summary.contains("waiting for a new system that has its driver"), "{summary}");
     world.until(60_000, |world| world.rollout() != RolloutState::Progressing);
 }
 
