@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::common::conformance::{COMMAND, Node, Subject, conform};
 use crate::common::secure::wait_for;
-use crate::common::{DevCluster, TestEnvironment, all_healthy};
+use crate::common::{DevCluster, TestEnvironment, all_healthy, output};
 
 const HEAD: &str = "cluster(\"c\")\nnode(\"n\", cpu = 1, memory = \"1GiB\")\n";
 
@@ -330,6 +330,9 @@ fn dockerfile_containers_discover_each_other_and_rebuild_on_change() {
     registry.podman_environment().into_iter().for_each(|(name, value)| environment.set(&name, value));
     environment.write("app/Dockerfile", "FROM docker.io/library/busybox\nARG FILE\nCOPY $FILE /site/\n");
     environment.write("app/text", "first");
+    // A build for other nodes has left this behind.
+    let import = "tar -c -T /dev/null | podman import --arch s390x - docker.io/library/busybox";
+    output(Command::new("sh").args(["-c", import]).envs(registry.podman_environment()));
     let cluster = DevCluster::start(&environment, &environment.write("icefield.star", TWO), None);
     let page = || environment.run(["exec", "web/0", "--", "wget", "-qO-", "db/text"]).stdout;
     wait_for("the page of db, by its name", || page() == "first");

@@ -3,13 +3,13 @@
 //! To Docker, `python` means `docker.io/library/python`. To Podman it means whatever the machine's `registries.conf` and its aliases say:
 //! on Debian, nothing for `nginx`, and another image for `fedora`. No option of `podman build` overrides the aliases.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use parse_dockerfile::{Flag, Instruction, parse};
 
 /// Returns `dockerfile` with each image name after `FROM`, `COPY --from=` and `RUN --mount=from=` replaced by the result of `rename`.
-/// `arguments` are the values of the build's `ARG`s.
+/// `arguments` are the values of the build's `ARG`s. References to stages get the spelling of their declarations, and `--link` is dropped.
 ///
 /// Names for which `rename` returns `None` stay, and so does a file that cannot be parsed: Podman reports what is wrong with them.
 pub(super) fn rename_images(
@@ -17,48 +17,70 @@ pub(super) fn rename_images(
     arguments: &BTreeMap<String, String>,
     mut rename: impl FnMut(&str) -> Option<String>,
 ) -> String {
+    // The parser's places do not count a byte order mark.
+    let dockerfile = dockerfile.trim_start_matches('\u{feff}');
     let mut renamed = dockerfile.to_owned();
-    for (span, name) in find_images(dockerfile, arguments).into_iter().rev() {
-        if let Some(name) = rename(&name) {
-            renamed.replace_range(span, &name);
+    for (span, edit) in find_edits(dockerfile, arguments).into_iter().rev() {
+        let text = match edit {
+            Edit::Image(name) => rename(&name),
+            Edit::Text(text) => Some(text),
+        };
+        if let Some(text) = text {
+            renamed.replace_range(span, &text);
         }
     }
     renamed
 }
 
-/// Returns the place and the value of each image name, in the order of the file.
-fn find_images(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Range<usize>, String)> {
+/// The replacement for a part of a Dockerfile.
+enum Edit {
+    /// The full name of this image.
+    Image(String),
+    Text(String),
+}
+
+/// Returns the parts that Podman would misread, in the order of the file.
+fn find_edits(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Range<usize>, Edit)> {
     let dockerfile = &without_here_documents(dockerfile);
     let Ok(parsed) = parse(dockerfile) else { return Vec::new() };
     let mut variables = arguments.clone();
     for word in parsed.global_args().flat_map(|line| shlex::split(&line.arguments.value)).flatten() {
         if let Some((name, default)) = word.split_once('=')
+            && !arguments.contains_key(name)
             && let Some(default) = expand(default, &variables)
         {
-            variables.entry(name.to_owned()).or_insert(default);
+            variables.insert(name.to_owned(), default);
         }
     }
-    let mut images = Vec::new();
-    let mut earlier_stages = BTreeSet::from(["scratch".to_owned()]);
+    // Podman finds a stage only by the exact spelling of its name, and takes any other for an image.
+    let resolve = |name: String, stages: &[&str]| match stages.iter().find(|stage| stage.eq_ignore_ascii_case(&name)) {
+        Some(stage) => Edit::Text((*stage).to_owned()),
+        None => Edit::Image(name),
+    };
+    let all_stages: Vec<&str> = parsed.stages().filter_map(|stage| Some(&*stage.from.as_.as_ref()?.1.value)).collect();
+    let mut earlier_stages = vec!["scratch"];
+    let mut edits = Vec::new();
     for stage in parsed.stages() {
         let image = &stage.from.image;
         let name = expand(&image.value.replace('"', ""), &variables);
-        let name = name.filter(|name| !earlier_stages.contains(&name.to_lowercase()));
-        images.extend(name.map(|name| (image.span.clone(), name)));
-        earlier_stages.extend(stage.from.as_.iter().map(|(_, name)| name.value.to_lowercase()));
-        for instruction in stage.instructions {
-            let flags = match instruction {
-                Instruction::Copy(copy) => &copy.options[..],
-                Instruction::Run(run) => &run.options[..],
-                _ => &[],
-            };
-            images.extend(flags.iter().filter_map(|flag| source_of(flag, dockerfile)).filter(|(_, name)| {
-                let mut stages = parsed.stages().filter_map(|stage| stage.from.as_.as_ref());
-                name.parse::<usize>().is_err() && !stages.any(|(_, stage)| stage.value.eq_ignore_ascii_case(name))
-            }));
+        edits.extend(name.map(|name| (image.span.clone(), resolve(name, &earlier_stages))));
+        earlier_stages.extend(stage.from.as_.iter().map(|(_, name)| &*name.value));
+        let flags = stage.instructions.iter().flat_map(|instruction| match instruction {
+            Instruction::Add(add) => &add.options[..],
+            Instruction::Copy(copy) => &copy.options[..],
+            Instruction::Run(run) => &run.options[..],
+            _ => &[],
+        });
+        for flag in flags {
+            // It lets BuildKit reuse more layers. Podman before 5.6 rejects it.
+            if flag.name.value == "link" {
+                edits.push((flag.span(), Edit::Text(String::new())));
+            }
+            let source = source_of(flag, dockerfile).filter(|(_, name)| name.parse::<usize>().is_err());
+            edits.extend(source.map(|(span, name)| (span, resolve(name, &all_stages))));
         }
     }
-    images
+    edits
 }
 
 /// Overwrites here-documents with spaces, so that all else keeps its place. The parser knows them only at the start of a command, and not
@@ -95,7 +117,9 @@ fn source_of(flag: &Flag<'_>, dockerfile: &str) -> Option<(Range<usize>, String)
         _ => return None,
     };
     let text = dockerfile.get(flag.span())?;
-    let start = flag.span().start + text.find(&format!("from={name}"))? + "from=".len();
+    let name = name.trim_matches('"');
+    let value_start = text.find("from=")? + "from=".len();
+    let start = flag.span().start + value_start + text[value_start..].find(name)?;
     Some((start..start + name.len(), name.to_owned()))
 }
 
@@ -171,11 +195,25 @@ COPY --chown=1 --from=prom/prometheus /c /c
 "#;
         let expected = dockerfile
             .replace("$BASE AS", "<python:3.11-slim> AS")
+            .replace("build-${TARGETARCH}", "Build-amd64")
             .replace("alpine:3", "<alpine:3>")
             .replace("${REGISTRY:+${REGISTRY}/}${GIVEN}:${TAG:-22}", "<node:22>")
             .replace("prom/prometheus", "<prom/prometheus>");
         assert_eq!(marked(dockerfile), expected);
         assert_eq!(marked("FROM nginx AS nginx"), "FROM <nginx> AS nginx");
+    }
+
+    #[test]
+    fn byte_order_marks_repeated_arguments_and_quotes_are_understood() {
+        assert_eq!(marked("\u{feff}FROM nginx\r\n"), "FROM <nginx>\r\n");
+        assert_eq!(marked("ARG A=ruby\nARG A=php\nFROM $A"), "ARG A=ruby\nARG A=php\nFROM <php>");
+        assert_eq!(marked("FROM a\nCOPY --from=\"me/b\" / /"), "FROM <a>\nCOPY --from=\"<me/b>\" / /");
+    }
+
+    #[test]
+    fn what_only_buildkit_accepts_is_respelled() {
+        let dockerfile = "FROM a AS Build\nFROM build\nCOPY --link --from=BUILD / /\nADD --link=true b /";
+        assert_eq!(marked(dockerfile), "FROM <a> AS Build\nFROM Build\nCOPY  --from=Build / /\nADD  b /");
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(super) struct Descriptor {
 pub(super) struct ImagePlatform {
     architecture: String,
     os: String,
+    variant: Option<String>,
 }
 
 /// An index with the manifests for several platforms, or the manifest for one.
@@ -83,6 +84,15 @@ pub(super) fn store_image(store: &ImageStore<'_>, blobs: &mut dyn Blobs, top: &[
     store.assemble(digest_of(Hash::of(top)), systems, health)
 }
 
+/// Returns the entry of an index for `system`. On amd64, that is the lowest variant, because the higher ones crash on older CPUs.
+fn choose<'a>(manifests: &'a [Descriptor], system: &str) -> Option<&'a Descriptor> {
+    let matches = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.matches_system(system));
+    let level = |one: &&'a Descriptor| {
+        one.platform.as_ref().filter(|platform| platform.architecture == "amd64")?.variant.as_deref()
+    };
+    manifests.iter().filter(matches).min_by_key(level)
+}
+
 fn store_for(
     store: &ImageStore<'_>,
     blobs: &mut dyn Blobs,
@@ -96,9 +106,7 @@ fn store_for(
             Err(io::Error::other("image indexes are nested too deeply"))
         }
         Document::Index { manifests } => {
-            let matches_system =
-                |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.matches_system(system));
-            let Some(chosen) = manifests.iter().find(matches_system) else { return Ok(None) };
+            let Some(chosen) = choose(&manifests, system) else { return Ok(None) };
             check(chosen, MAX_DOCUMENT_SIZE)?;
             let inner = blobs.manifest(&chosen.digest)?;
             verify(&chosen.digest, Hash::of(&inner))?;
@@ -152,5 +160,23 @@ pub(super) fn verify(digest: &str, found: Hash) -> io::Result<()> {
     match digest_of(found) {
         found if found == digest => Ok(()),
         found => Err(io::Error::other(format!("digest mismatch: expected {digest}, got {found}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_variant_that_runs_on_every_cpu_is_chosen() {
+        let entries = [("arm64", Some("v8")), ("amd64", Some("v4")), ("amd64", None)].map(|(architecture, variant)| {
+            let platform = json!({"os": "linux", "architecture": architecture, "variant": variant});
+            let entry = json!({"digest": variant.unwrap_or("plain"), "size": 1, "platform": platform});
+            Descriptor::deserialize(entry).unwrap()
+        });
+        assert_eq!(choose(&entries, "x86_64-linux").unwrap().digest, "plain");
+        assert_eq!(choose(&entries, "aarch64-linux").unwrap().digest, "v8");
     }
 }

@@ -13,6 +13,7 @@ use std::{fs, io};
 use icefield_command::CommandError;
 use icefield_registry::Endpoint;
 use icefield_spec::{Dockerfile, ImageReference, StoredImage};
+use rustix::fs::Access;
 
 use super::ImageSources;
 use super::base_images::rename_images;
@@ -44,26 +45,44 @@ pub(super) fn build(
         let mut command = Command::new("podman");
         // The OCI format has neither HEALTHCHECK nor SHELL.
         command.args(["--log-level=error", "build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
-        if architecture(system) != architecture(std::env::consts::ARCH) {
-            command.arg(format!("--platform=linux/{}", architecture(system)));
-        }
         let original = match &file {
             Some(file) => file.clone(),
             None => default_file(&context)?,
         };
         let text = String::from_utf8_lossy(&fs::read(&original)?).into_owned();
         let copy = scratch.path().join("Dockerfile");
-        let qualified = |name: &str| qualify(name, mirror.as_ref(), sources);
+        // With `--platform`, Podman asks the registry at each build. Without, it takes a cached image of any architecture.
+        let mut needs_platform = architecture(system) != architecture(std::env::consts::ARCH);
+        let qualified = |name: &str| {
+            let name = qualify(name, mirror.as_ref())?;
+            needs_platform |= cached_architecture(&name).is_some_and(|cached| cached != architecture(system));
+            Some(name)
+        };
         fs::write(&copy, rename_images(&text, &build_arguments(dockerfile, system), qualified))?;
         command.arg("--file").arg(copy);
-        let ignore_file = original.with_added_extension("dockerignore");
-        if ignore_file.is_file() {
-            command.arg("--ignorefile").arg(ignore_file);
+        command.args(needs_platform.then(|| format!("--platform=linux/{}", architecture(system))));
+        let ignore_files =
+            ["dockerignore", "containerignore"].map(|extension| original.with_added_extension(extension));
+        if let Some(file) = ignore_files.iter().find(|file| file.is_file()) {
+            command.arg("--ignorefile").arg(file);
         }
-        command.args(mirror.as_ref().filter(|mirror| !mirror.has_tls()).map(|_| "--tls-verify=false"));
+        if let Some(mirror) = mirror.as_ref().filter(|mirror| !mirror.has_tls()) {
+            // `--tls-verify=false` would apply to all registries.
+            let registries = scratch.path().join("registries.conf");
+            fs::write(&registries, format!("[[registry]]\nlocation = {:?}\ninsecure = true\n", mirror.location()))?;
+            command.env("CONTAINERS_REGISTRIES_CONF", registries);
+        }
         command.args(dockerfile.target.iter().map(|target| format!("--target={target}")));
         command.args(dockerfile.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
-        run(command.arg(&context), sources)?;
+        // Podman 5 opens a file of `RUN --mount` for writing, and the source of a push is read-only.
+        if text.contains("--mount") && rustix::fs::access(&context, Access::WRITE_OK).is_err() {
+            let writable = scratch.path().join("context");
+            run(Command::new("cp").args(["-RP", "--preserve=mode"]).arg(&context).arg(&writable), sources)?;
+            command.arg(writable);
+        } else {
+            command.arg(&context);
+        }
+        run(&mut command, sources)?;
         export(store, fs::read_to_string(id)?.trim(), sources)
     };
     sources.listener.note(&format!("building the image of {} …", dockerfile.context));
@@ -107,11 +126,11 @@ fn build_arguments(dockerfile: &Dockerfile, system: &str) -> BTreeMap<String, St
 }
 
 /// Returns the name under which Podman finds the image that Docker means by `name`; `None` if `name` itself will do.
-fn qualify(name: &str, mirror: Option<&Endpoint>, sources: &ImageSources<'_>) -> Option<String> {
+fn qualify(name: &str, mirror: Option<&Endpoint>) -> Option<String> {
     let mut reference = name.parse::<ImageReference>().ok().filter(|reference| reference.registry != "localhost")?;
     // Podman keeps the user's own images under this name.
     let local = format!("localhost/{name}");
-    if run(Command::new("podman").args(["--log-level=error", "image", "exists", &local]), sources).is_ok() {
+    if cached_architecture(&local).is_some() {
         return Some(local);
     }
     // Other registries may need a login, which a mirror does not have.
@@ -119,6 +138,13 @@ fn qualify(name: &str, mirror: Option<&Endpoint>, sources: &ImageSources<'_>) ->
         reference.registry = mirror.location().to_owned();
     }
     Some(reference.to_string())
+}
+
+/// Returns the OCI architecture of an image in Podman's storage; `None` if it is not there.
+fn cached_architecture(name: &str) -> Option<String> {
+    let inspect = ["image", "inspect", "--format={{.Architecture}}", name];
+    let output = Command::new("podman").args(inspect).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Builds the Dockerfile `text` in a context without other files.

@@ -123,6 +123,7 @@ impl FromStr for ImageReference {
         let invalid = |reason| Err(InvalidImage { text: text.chars().take(200).collect(), reason });
         let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
         let (registry, path) = match name.split_once('/') {
+            Some(("index.docker.io", path)) => (Self::DOCKER_HUB, path),
             Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
             _ => (Self::DOCKER_HUB, name),
         };
