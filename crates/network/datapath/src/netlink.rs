@@ -28,6 +28,8 @@ pub struct Link {
     pub index: u32,
     /// The MTU in bytes.
     pub mtu: u32,
+    /// True if it is administratively up.
+    pub is_up: bool,
 }
 
 /// An IPv4 route of the main table.
@@ -128,8 +130,9 @@ impl Netlink {
             responses => responses?,
         };
         let Some(Message::NewLink(link)) = responses.pop() else { return Ok(None) };
+        let is_up = link.header.flags.contains(LinkFlags::Up);
         Ok(link.attributes.iter().find_map(|attribute| match attribute {
-            LinkAttribute::Mtu(mtu) => Some(Link { index: link.header.index, mtu: *mtu }),
+            LinkAttribute::Mtu(mtu) => Some(Link { index: link.header.index, mtu: *mtu, is_up }),
             _ => None,
         }))
     }

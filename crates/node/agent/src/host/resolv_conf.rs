@@ -68,7 +68,8 @@ fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
 fn with_primary_nameserver(text: &str, own: IpAddr) -> Option<String> {
     let own = format!("nameserver {own}");
     let is_server = |line: &&str| line.starts_with("nameserver");
-    if text.lines().find(is_server) == Some("nameserver 127.0.0.53") && resolved::is_running() {
+    // Also while resolved is stopped: it would later adopt the agent, which forwards to it.
+    if text.lines().find(is_server) == Some("nameserver 127.0.0.53") {
         return None;
     }
     let ordered: Vec<String> = text.lines().map(without_rotate).collect();
@@ -107,6 +108,7 @@ mod tests {
             ("# DHCP\nsearch lan\nnameserver 9.9.9.9", registered),
             ("# DHCP\nsearch lan\nnameserver 9.9.9.9\nnameserver 127.0.0.77\n", registered),
             (registered, registered),
+            ("nameserver 127.0.0.53\n", "nameserver 127.0.0.53\n"),
             (&format!("{registered}options rotate edns0\n"), &format!("{registered}options edns0\n")),
             ("", "nameserver 127.0.0.77\nnameserver 127.0.0.1\n"),
         ] {

@@ -19,7 +19,7 @@ const STATE_DIR: &str = "/run/systemd/resolve";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// True if systemd-resolved accepts connections. Its files outlive it.
-pub(super) fn is_running() -> bool {
+fn is_running() -> bool {
     std::os::unix::net::UnixStream::connect(Path::new(STATE_DIR).join("io.systemd.Resolve")).is_ok()
 }
 
@@ -29,7 +29,7 @@ pub(super) fn route_service_names(own: IpAddr, tool_path: &str, was_routed: bool
     let has_settings = |index: u32| Path::new(STATE_DIR).join(format!("netif/{index}")).exists();
     let netlink = Netlink::open()?;
     let link = netlink.link(INTERFACE)?;
-    if was_routed && link.is_some_and(|link| has_settings(link.index)) {
+    if was_routed && link.is_some_and(|link| link.is_up && has_settings(link.index)) {
         return Ok(true);
     }
     if !is_running() {
