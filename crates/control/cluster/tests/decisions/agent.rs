@@ -40,6 +40,8 @@ pub(crate) struct Agent {
     pub(crate) killed: Vec<(ReplicaId, Bytes)>,
     /// The measurement of its clock.
     pub(crate) clock: Option<icefield_api::ClockReport>,
+    /// The results of its driver checks.
+    pub(crate) info: icefield_api::NodeInfo,
     /// The number of its starts.
     pub(crate) started: u64,
     /// The time of its last message.
@@ -203,6 +205,7 @@ impl Agent {
             number: 0,
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
+            info: self.info.clone(),
             killed: self.killed.clone(),
             copies: self.copies.clone(),
             inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_api::{RolloutAction, RolloutState};
+use icefield_api::{DriverCheck, RolloutAction, RolloutState};
 use icefield_cluster::Applied;
 
 use crate::declare::{service, spec, unit, web, with_update};
@@ -31,6 +31,22 @@ fn a_healthy_replica_with_broken_units_does_not_prove_its_version() {
         let message = &world.state.services["web"].rollout.message;
         assert!(message.contains(&format!("{state} units: dump.service")), "{message}");
     }
+}
+
+#[test]
+fn a_replica_is_not_replaced_while_its_driver_fails() {
+    let mut world = World::settled(&web(1, "v1", 2));
+    let report = |world: &mut World, check| {
+        world.agents.get_mut("n1").unwrap().info.driver_checks = [("exec".parse().unwrap(), check)].into();
+        world.run(5_000);
+    };
+    report(&mut world, DriverCheck::Failed("broken".into()));
+    world.apply(&web(1, "v2", 2));
+    world.run(30_000);
+    assert_eq!(world.revisions(), BTreeSet::from([unit("v1").revision()]));
+    assert!(world.summary()[0].contains("whose exec driver fails its check"), "{:#?}", world.summary());
+    report(&mut world, DriverCheck::Passed);
+    world.until(60_000, |world| world.rollout() == RolloutState::Done);
 }
 
 #[test]

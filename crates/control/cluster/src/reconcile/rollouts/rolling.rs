@@ -1,5 +1,5 @@
 use icefield_api::RolloutPhase;
-use icefield_spec::{Millis, Name, ReplicaIndex, Strategy, Wait};
+use icefield_spec::{Millis, ReplicaIndex, Strategy, Wait};
 
 use super::spread::pick_evenly;
 use super::view::RolloutView;
@@ -85,17 +85,23 @@ impl RolloutView<'_> {
             return Some(RolloutStep::Add { indexes, hidden: false });
         }
         let mut next = pick_evenly(self, &free, most);
-        costly.retain(|replica| self.switching_node(replica).is_none());
+        costly.retain(|replica| self.obstacle(replica).is_none());
         let spared = usize::try_from(self.spare()).unwrap_or(0).min(most - next.len());
         next.extend(pick_evenly(self, &costly, spared));
         next.sort_unstable();
         (!next.is_empty()).then_some(RolloutStep::Advance { indexes: next })
     }
 
-    /// Returns the node of a replica if it is switching its system, which the replica must first survive.
-    pub(super) fn switching_node<'r>(&self, replica: &ReplicaView<'r>) -> Option<&'r Name> {
+    /// Says what a serving replica waits for, if its node cannot take its replacement now.
+    pub(super) fn obstacle(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let node = &replica.assignment?.node;
-        (!self.state.bases.is_empty() && is_switching(self.state, self.seen, node)).then_some(node)
+        // The replica must first survive the switch.
+        if !self.state.bases.is_empty() && is_switching(self.state, self.seen, node) {
+            return Some(format!("waiting for {node} to confirm its new system"));
+        }
+        let driver = self.record.units.get(&self.record.target)?.unit.run.driver();
+        let fails = self.state.nodes.get(node)?.info.failed_drivers().any(|(failed, _)| failed.as_str() == driver);
+        fails.then(|| format!("waiting for {node}, whose {driver} driver fails its check; repair or drain it"))
     }
 
     /// Returns true if an additional replica has another revision than the target.

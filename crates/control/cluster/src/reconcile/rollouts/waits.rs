@@ -74,12 +74,7 @@ impl RolloutView<'_> {
             return Some(format!("waiting for {} ({last})", waiting.id));
         }
         let Some(healthy) = all().find(|replica| replica.health == ReplicaHealth::Healthy) else {
-            let node = self
-                .own
-                .iter()
-                .filter(|replica| !self.is_new(replica))
-                .find_map(|replica| self.switching_node(replica))?;
-            return Some(format!("waiting for {node} to confirm its new system"));
+            return self.own.iter().filter(|replica| !self.is_new(replica)).find_map(|replica| self.obstacle(replica));
         };
         Some(format!("waiting for {} to stay healthy for {}", healthy.id, self.healthy_for))
     }
