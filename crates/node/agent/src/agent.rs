@@ -97,9 +97,13 @@ impl Agent {
             dns: dns.as_ref().map(DnsServer::address),
             ..DriverHost::new(dirs.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
         };
+        let mut drivers = Drivers::new(host);
+        if let Some(node_config) = generation.node_config().filter(|_| config.checks_drivers) {
+            drivers.keep(node_config.units.values().map(|planned| &*planned.unit));
+        }
         let launcher = Launcher {
             dirs: dirs.clone(),
-            drivers: Arc::new(Drivers::new(host)),
+            drivers: Arc::new(drivers),
             groups: Cgroups::detect(&instance),
             accounts: Accounts::open(config.users.clone(), &dirs),
             log: config.log,

@@ -1,10 +1,11 @@
 //! Finds out what the node offers: its tools, and whether its sandbox drivers work.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{DriverCheck, Line, NodeInfo};
+use icefield_api::{DriverCheck, NodeInfo};
 use icefield_cgroup::Cgroups;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::{Driver, DriverHost, Drivers};
@@ -29,6 +30,8 @@ const TOOLS: [&str; 10] = [
     "firecracker",
 ];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval for noticing that the file with the results was deleted.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delays before a failed driver is tried again. The last one repeats.
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(8), Duration::from_secs(60)];
 
@@ -46,24 +49,36 @@ pub struct DriverResults {
 impl DriverResults {
     /// Returns what is known without running a program. `will_check` is true if [`check_drivers`] follows.
     pub(crate) fn initial(drivers: &Drivers, will_check: bool) -> Self {
-        let checked = drivers.with_check().filter(|_| will_check);
+        // With the previous agent's results, a restart neither changes the cluster's state again nor keeps replicas away.
+        let previous: NodeInfo = record::read(&results_file(drivers)).ok().flatten().unwrap_or_default();
+        let checked = drivers.with_check().filter(|_| will_check).filter_map(|driver| {
+            let name = driver.name().parse().ok()?;
+            let result = previous.driver_checks.get(&name).cloned().unwrap_or(DriverCheck::Pending);
+            Some((name, result))
+        });
+        let tools = installed_tools(&drivers.host).map(|name| {
+            let known = previous.tools.iter().find(|tool| tool.split(' ').next() == Some(name));
+            known.cloned().unwrap_or_else(|| name.into())
+        });
         let info = NodeInfo {
             version: env!("CARGO_PKG_VERSION").into(),
             system: format!("{}-linux", std::env::consts::ARCH).into(),
-            tools: installed_tools(&drivers.host).map(Line::from).collect(),
-            driver_checks: checked
-                .filter_map(|driver| Some((driver.name().parse().ok()?, DriverCheck::Pending)))
-                .collect(),
+            tools: tools.collect(),
+            driver_checks: checked.collect(),
         };
         Self { info, began: Uptime::START, is_final: false }
     }
+}
+
+fn results_file(drivers: &Drivers) -> PathBuf {
+    drivers.host.dirs.root().join(NodeInfo::FILE_NAME)
 }
 
 fn installed_tools(host: &DriverHost) -> impl Iterator<Item = &'static str> {
     TOOLS.into_iter().filter(|name| host.tool(name).is_ok())
 }
 
-/// Tries the drivers now, whenever `requests` is notified, and while any of them fails.
+/// Tries the drivers now, whenever `requests` is notified or [`NodeInfo::FILE_NAME`] is deleted, and while any of them fails.
 pub(crate) async fn check_drivers(
     drivers: Arc<Drivers>,
     groups: Cgroups,
@@ -71,6 +86,7 @@ pub(crate) async fn check_drivers(
     events: mpsc::UnboundedSender<AgentEvent>,
 ) {
     let mut info = DriverResults::initial(&drivers, true).info;
+    let file = results_file(&drivers);
     let mut retries = 0;
     loop {
         let began = Uptime::now();
@@ -92,24 +108,25 @@ pub(crate) async fn check_drivers(
                 }
             }
         }
-        if retries == 0 {
-            info.tools.clear();
-            for name in installed_tools(&drivers.host) {
-                info.tools.push(with_version(&drivers.host, name).await.into());
-            }
+        info.tools.clear();
+        for name in installed_tools(&drivers.host) {
+            info.tools.push(with_version(&drivers.host, name).await.into());
         }
-        if let Err(error) =
-            record::write(&drivers.host.dirs.root().join(NodeInfo::FILE_NAME), &info, Durability::ThisBoot)
-        {
-            tracing::warn!(%error, "cannot record the driver checks");
-        }
+        let recorded = record::write(&file, &info, Durability::ThisBoot)
+            .inspect_err(|error| tracing::warn!(%error, "cannot record the driver checks"));
         let last = RETRY_DELAYS.len() - 1;
         let results = DriverResults { info: info.clone(), began, is_final: retries >= last };
         if events.send(AgentEvent::DriversChecked(results)).is_err() {
             return;
         }
+        let deleted = async {
+            while file.exists() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
         tokio::select! {
             () = requests.notified() => retries = 0,
+            () = deleted, if recorded.is_ok() => retries = 0,
             () = sleep(RETRY_DELAYS[retries.min(last)]), if info.failed_drivers().next().is_some() => retries += 1,
         }
     }
@@ -117,6 +134,9 @@ pub(crate) async fn check_drivers(
 
 /// Runs a driver's check on a detached thread, which does not delay the agent's exit.
 async fn check(driver: &'static dyn Driver, drivers: &Arc<Drivers>, groups: &Cgroups) -> std::io::Result<()> {
+    if !driver.is_available(&drivers.host) {
+        return Err(std::io::Error::other(Drivers::lack_of(driver.name())));
+    }
     // A replica runs without limits if they cannot be set, too.
     let groups =
         groups.create("driver.check", Cpu::from_millis(1_000), Some(Bytes::new(512 << 20))).unwrap_or_default();

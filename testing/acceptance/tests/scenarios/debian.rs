@@ -4,7 +4,8 @@ use icefield_acceptance::{Machine, Network, System, wait_for};
 use icefield_lab::{TestImage, require};
 
 const DOCKERFILE: &str = r#"FROM busybox:1
-RUN mkdir /www && echo hello > /www/index.html
+RUN --mount=type=bind,source=page,target=/page mkdir /www && cat /page > /www/index.html
+COPY --link page /www
 EXPOSE 8000
 CMD ["httpd", "-f", "-p", "8000", "-h", "/www"]
 "#;
@@ -19,13 +20,15 @@ fn push_a_dockerfile(system: System) -> [Machine; 2] {
     laptop.copy_program();
     laptop.serve_registry("library/busybox:1", &TestImage::busybox());
     vps.use_registry(laptop.address());
+    // dpkg would ask which version of this file to keep.
+    vps.shell().run("mkdir /etc/containers; echo '# Mine' > /etc/containers/registries.conf");
     let address = vps.address();
     let operator = laptop.shell();
     operator.run(&format!(
         "icefield install --on ssh://root@{address} --new-cluster --git --yes
         echo '{FLEET}' > icefield.star; icefield apply --yes
         icefield auth token create alice --role deployer --ssh-key .ssh/id_ed25519.pub
-        git init -b main app; cd app; printf %s '{DOCKERFILE}' > Dockerfile
+        git init -b main app; cd app; printf %s '{DOCKERFILE}' > Dockerfile; echo hello > page
         git add .; git -c user.name=Alice -c user.email=alice@apps.test commit --message First
         git push ssh://git@{address}:7722/app main"
     ));
@@ -46,17 +49,19 @@ fn a_dockerfile_is_pushed_to_debian_13_and_a_broken_runtime_gets_no_replicas() {
     let replica = || operator.run("icefield status app/web --json | grep -E '\"(pid|restarts)\"'");
     let before = replica();
     operator.run("icefield node list | grep -E '^vps +[0-9.]+ +[a-z0-9_]+-linux +podman 5.*, crun 1'");
-    shell.run("mount --bind /bin/false /usr/bin/crun; rm /var/lib/icefield/agent/node-info.json; systemctl restart icefield-agent");
+    shell.run("mount --bind /bin/false /usr/bin/crun");
     let install = format!("icefield install --on ssh://root@{} --new-cluster --git --yes", vps.address());
     let refusal = operator.try_run(&install).unwrap_err();
     assert!(refusal.contains("fails to run a test workload"), "{refusal}");
     wait_for("the condition", || operator.try_run("icefield status --json | grep driver-failed"));
     operator.run("icefield service scale app/web 2 --no-wait --allow-unplaced");
     wait_for("the explanation", || operator.try_run("icefield explain app/web/1 | grep 'failing driver container'"));
-    assert!(replica().starts_with(&before), "the running replica has changed");
-    shell.run("umount /usr/bin/crun");
-    wait_for("the new replica", || operator.try_run("icefield exec app/web/1 -- true"));
+    shell.run("umount /usr/bin/crun; mv /usr/bin/podman /; systemctl restart icefield-agent");
+    wait_for("the new cause", || operator.try_run("icefield status --json | grep 'needs Podman'"));
+    shell.run("mv /podman /usr/bin");
     operator.run(&install);
+    wait_for("the new replica", || operator.try_run("icefield exec app/web/1 -- true"));
+    assert!(replica().starts_with(&before), "the running replica has changed");
 }
 
 #[test]

@@ -32,9 +32,29 @@ const PACKAGES: [(&str, &str, &[Role]); 17] = [
     ("wireguard-tools", "command -v wg", &[Node]),
 ];
 
-/// Returns a script that prints the packages that its machine lacks, one per line.
+/// Returns a script that prints the packages that its machine lacks, one per line. That includes those whose installation was interrupted.
 pub(super) fn list_missing() -> String {
-    PACKAGES.map(|(package, test, _)| format!("{{ {test}; }} >/dev/null 2>&1 || echo {package}\n")).concat()
+    let is_complete = r#"is_complete() { ! dpkg-query -W -f '${db:Status-Status}' "$1" | grep 'unpacked\|half-'; }"#;
+    let tests = PACKAGES.map(|(package, test, _)| {
+        format!("{{ {test} && is_complete {package}; }} >/dev/null 2>&1 || echo {package}\n")
+    });
+    format!("{is_complete}\n{}", tests.concat())
+}
+
+/// Returns a script that installs `packages`. It completes an interrupted installation, and keeps the machine's configuration files.
+pub(super) fn install(packages: &[String]) -> String {
+    // A new machine often runs its first upgrade just now. Only `apt-get install` can wait for a lock.
+    format!(
+        r#"export DEBIAN_FRONTEND=noninteractive LC_ALL=C
+        for try in $(seq 60); do
+          errors=$(apt-get -qq update 2>&1) && break
+          case $try:$errors in [1-5]:* | *' lock '*) sleep 5 ;; *) echo "$errors" >&2; break ;; esac
+        done
+        dpkg --configure --pending --force-confold >/dev/null 2>&1 || true
+        apt-get -qq -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold install \
+          --fix-broken --no-install-recommends --no-remove {} >/dev/null"#,
+        packages.join(" ")
+    )
 }
 
 impl Installation {

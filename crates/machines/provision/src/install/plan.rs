@@ -6,7 +6,9 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, BackupSource, HostFacts, PACKAGED_BINARY, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
+use super::{
+    AGENT_DATA, BackupSource, HostFacts, PACKAGED_BINARY, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos, packages,
+};
 
 /// The timeout for a server or agent to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;
@@ -123,13 +125,7 @@ impl Installation {
             nixos::copy_closure(&self.program, shell)?;
         }
         match step {
-            // A new machine often runs its first upgrade just now. Only `install` can wait for the lock.
-            Step::InstallPackages(packages) => shell.run(&format!(
-                "export DEBIAN_FRONTEND=noninteractive
-                for _ in 1 2 3 4 5 6; do apt-get -qq update && break; sleep 5; done
-                apt-get -qq -o DPkg::Lock::Timeout=300 install --no-install-recommends --no-remove {} >/dev/null",
-                packages.join(" ")
-            )),
+            Step::InstallPackages(missing) => shell.run(&packages::install(missing)),
             Step::RetireServer => shell.run(&format!(
                 "{} 2>/dev/null || true
                 {}
@@ -160,21 +156,21 @@ impl Installation {
             Step::PrepareGit => shell.run(&nixos::write_arguments(Unit::GIT)),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
-                let start = self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins);
-                shell.run_with_stdin(&format!("rm -f {AGENT_DATA}/{}\n{start}", NodeInfo::FILE_NAME), &settings)
+                shell.run_with_stdin(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
             }
         }
         .map(|_| None)
     }
 
-    /// Waits until the machine's agent has tried its sandbox drivers, and returns the results.
+    /// Makes the machine's agent try its sandbox drivers, and returns the results.
     ///
     /// # Errors
     /// The machine is unreachable, or the agent has no results after five minutes.
-    pub fn await_driver_checks(shell: &Shell) -> io::Result<NodeInfo> {
+    pub fn check_drivers(shell: &Shell) -> io::Result<NodeInfo> {
         let file = format!("{AGENT_DATA}/{}", NodeInfo::FILE_NAME);
         let text = shell.run(&format!(
-            "for _ in $(seq 1500); do [ ! -e {file} ] || exec cat {file}; sleep 0.2; done
+            "rm -f {file}
+            for _ in $(seq 1500); do [ ! -e {file} ] || exec cat {file}; sleep 0.2; done
             echo 'the agent has not tried them; see `journalctl -u icefield-agent`' >&2; exit 1"
         ))?;
         Ok(serde_json::from_str(&text)?)

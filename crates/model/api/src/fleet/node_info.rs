@@ -34,7 +34,7 @@ pub struct NodeInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DriverCheck {
-    /// The agent has just started.
+    /// The agent has not tried it yet.
     Pending,
     /// The workload ran.
     Passed,
@@ -45,7 +45,7 @@ pub enum DriverCheck {
 impl NodeInfo {
     /// The maximum number of tools, and of driver checks.
     pub const MAX_ENTRIES: usize = 16;
-    /// The file in an agent's data directory with this information, once its drivers were tried.
+    /// The file in an agent's data directory with this information, once its drivers were tried. Deleting it makes the agent try them again.
     pub const FILE_NAME: &str = "node-info.json";
 
     /// True if nothing is known.

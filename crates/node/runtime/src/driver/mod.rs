@@ -205,6 +205,22 @@ impl Drivers {
         Self { host, available }
     }
 
+    /// Adds the drivers of `units` whose programs have disappeared. They fail their checks, but the scheduler leaves their replicas here.
+    pub fn keep<'a>(&mut self, units: impl Iterator<Item = &'a Unit>) {
+        let used: Vec<&str> = units.map(|unit| unit.run.driver()).collect();
+        let names = self.names();
+        let is_kept = |driver: &&dyn Driver| {
+            names.iter().any(|name| name == driver.name()) || driver.has_check() && used.contains(&driver.name())
+        };
+        self.available = DRIVERS.iter().copied().filter(is_kept).collect();
+    }
+
+    /// Says what a machine needs for the driver `name`.
+    pub fn lack_of(name: &str) -> String {
+        let needs = Run::driver_requirements(name).unwrap_or("a newer version");
+        format!("this agent has no {name} driver, which needs {needs}")
+    }
+
     /// Returns the names that the agent reports to the scheduler.
     pub fn names(&self) -> Vec<String> {
         self.available.iter().map(|driver| driver.name().to_owned()).collect()
@@ -218,10 +234,8 @@ impl Drivers {
     /// Returns the driver for a unit, or says what the machine needs for it.
     pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, StartError> {
         let name = unit.run.driver();
-        self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
-            let needs = Run::driver_requirements(name).unwrap_or("a newer version");
-            StartError::permanent(format!("this agent has no {name} driver, which needs {needs}"))
-        })
+        let found = self.available.iter().copied().find(|driver| driver.name() == name);
+        found.ok_or_else(|| StartError::permanent(Self::lack_of(name)))
     }
 
     /// Calls [`Driver::prune`] of the available drivers.

@@ -6,7 +6,7 @@ pub(super) struct DriverCheck(pub(super) String);
 
 impl HardRule for DriverCheck {
     fn name(&self, _world: &World) -> String {
-        format!("failing driver {}", self.0)
+        format!("untried or failing driver {}", self.0)
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
@@ -27,7 +27,7 @@ impl HardRule for DriverCheck {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         Remedy::new(
-            format!("repair {}; `icefield status` has the cause", excluded.node_name()),
+            format!("wait for the check of {}, or repair what `icefield status` names", excluded.node_name()),
             NewNodeValue::Excessive,
         )
     }
@@ -55,7 +55,7 @@ mod tests {
         assert_snapshot!(solved(&fleet), @"
         web/1 → n3: new replica
         web/2 nowhere:
-          failing driver container excludes 2 (n1 n2): repair n2; `icefield status` has the cause
+          untried or failing driver container excludes 2 (n1 n2): wait for the check of n2, or repair what `icefield status` names
           one per node excludes 1 (n3): add a node like n3
         ");
     }

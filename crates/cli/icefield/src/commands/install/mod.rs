@@ -481,13 +481,13 @@ fn check_drivers(shell: &Shell, Installation { name, agent, .. }: &Installation)
     if !agent {
         return Ok(());
     }
-    let info = Installation::await_driver_checks(shell)
+    let info = Installation::check_drivers(shell)
         .map_err(|error| CommandError::caused_by(format!("cannot check the drivers of {name}"), &error))?;
     let causes: Vec<String> = info.failed_drivers().map(|(driver, cause)| format!("{driver}: {cause}")).collect();
     if !causes.is_empty() {
         let error = CommandError::new(format!("{name} has joined, but fails to run a test workload"));
         let error = causes.into_iter().fold(error, CommandError::cause);
-        return Err(error.hint("repair it, run `systemctl restart icefield-agent` there, and repeat this command"));
+        return Err(error.hint("repair it, and repeat this command"));
     }
     let drivers: Vec<&str> = info.driver_checks.keys().map(|driver| driver.as_str()).collect();
     if drivers.is_empty() {
