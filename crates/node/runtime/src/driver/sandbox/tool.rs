@@ -93,7 +93,14 @@ fn last_line(mut pipe: impl Read) -> String {
         kept.extend_from_slice(&buffer[..length]);
         kept.drain(..kept.len().saturating_sub(MAX_STDERR));
     }
-    String::from_utf8_lossy(&kept).trim().lines().next_back().unwrap_or_default().trim().to_owned()
+    let text = String::from_utf8_lossy(&kept);
+    crun_message(&text).unwrap_or_else(|| text.trim().lines().next_back().unwrap_or_default().trim().to_owned())
+}
+
+/// Returns the message of the JSON record that ends `text`. That of crun 1.28 has several lines, so the last one is only a brace.
+fn crun_message(text: &str) -> Option<String> {
+    let record: serde_json::Value = serde_json::from_str(&text[text.rfind("{\n")?..]).ok()?;
+    Some(record["msg"].as_str()?.to_owned())
 }
 
 /// Deletes a file or a directory, if it exists.
@@ -112,6 +119,7 @@ mod tests {
     #[test]
     fn a_tool_that_fails_or_hangs_says_so() {
         assert_eq!(sh("yes | head -c 1000000 >&2; echo Error: no space >&2; exit 1", 20_000), "no space");
+        assert_eq!(sh(r#"printf '{\n  "msg": "no init",\n  "level": "error"\n}\n' >&2; exit 1"#, 20_000), "no init");
         assert_eq!(sh("kill -9 $$", 20_000), "sh was killed");
         assert_eq!(sh("sleep 1000", 10), "sh timed out after 0 s");
     }
