@@ -288,6 +288,7 @@ pub(crate) async fn follow_progress(
 ) -> Result<u8, CommandError> {
     let start = Instant::now();
     let mut lines: Vec<String> = Vec::new();
+    let mut last_logged = start;
     let option = on.map(|platform| format!(" --on {}", platform.name())).unwrap_or_default();
     loop {
         let left = limit.saturating_sub(start.elapsed());
@@ -334,12 +335,32 @@ pub(crate) async fn follow_progress(
                 if live.is_live() {
                     live.show(&shortened(waiting.clone()).into_iter().map(marked).collect::<String>())?;
                 } else {
-                    // Outside a terminal each line stays, so only lines that have changed are written.
-                    let changed = waiting.iter().filter(|line| !lines.contains(line)).cloned().collect();
-                    output::print(&shortened(changed).into_iter().map(marked).collect::<String>())?;
+                    let due = lines_to_log(&waiting, &lines, last_logged.elapsed());
+                    if !due.is_empty() {
+                        last_logged = Instant::now();
+                    }
+                    output::print(&shortened(due).into_iter().map(marked).collect::<String>())?;
                 }
                 lines = waiting;
             }
         }
+    }
+}
+
+/// Returns the progress lines to write outside a terminal, where each line stays: those that have changed, or all after a long `silence`.
+fn lines_to_log(waiting: &[String], before: &[String], silence: Duration) -> Vec<String> {
+    const MAX_SILENCE: Duration = Duration::from_secs(60);
+    waiting.iter().filter(|line| silence >= MAX_SILENCE || !before.contains(line)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unchanged_line_is_logged_again_after_a_minute() {
+        let lines = ["old", "new"].map(String::from);
+        assert_eq!(lines_to_log(&lines, &lines[..1], Duration::from_secs(59)), ["new"]);
+        assert_eq!(lines_to_log(&lines, &lines, Duration::from_secs(60)), lines);
     }
 }

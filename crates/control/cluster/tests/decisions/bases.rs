@@ -211,6 +211,8 @@ fn a_node_unreachable_while_switching_counts_as_unavailable() {
         nodes.iter().any(|node| node.name == first && node.state == NodeState::Suspect)
     };
     world.until(10_000, is_suspect);
+    let message = world.status().bases[0].rollout.message.clone();
+    assert!(message.starts_with(&format!("waiting for {first}, which is unreachable")), "{message}");
     world.apply(&fleet(4, "v3", one));
     world.run(300);
     assert!(is_suspect(&world));

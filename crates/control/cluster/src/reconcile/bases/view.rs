@@ -170,14 +170,16 @@ impl<'a> BaseView<'a> {
     /// Returns true if a node runs the system that it was told to run, and if the node and its replicas are healthy.
     pub(super) fn has_become_ready(&self, member: &Member<'_>) -> bool {
         let is_active = member.report.is_some_and(|report| report.state == SystemState::Active);
-        let node = member.node.as_str();
-        let is_there =
-            self.state.nodes.get(node).is_some_and(|record| !record.lost) && !self.seen.health().is_suspect(node);
         // After a reboot, its replicas return only once it is uncordoned.
         let has_waited = member
             .requested_at
             .is_none_or(|node| !node.progress.may_reboot() || self.has_passed(node.since, self.update.healthy_for));
-        is_active && is_there && has_waited && self.unhealthy_replica(member).is_none()
+        is_active && !self.is_unreachable(member.node) && has_waited && self.unhealthy_replica(member).is_none()
+    }
+
+    /// Returns true if a node is lost, or has not sent a heartbeat recently.
+    pub(super) fn is_unreachable(&self, node: &Name) -> bool {
+        self.state.nodes.get(node).is_none_or(|record| record.lost) || self.seen.health().is_suspect(node.as_str())
     }
 
     /// Describes a replica that does not start on an updated node, although others of its revision serve on other nodes.

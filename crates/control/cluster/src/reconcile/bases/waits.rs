@@ -23,6 +23,13 @@ pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     }
     if let Some(member) = view.members.iter().find(|member| member.progress == NodeProgress::InProgress) {
         let node = member.node;
+        // Its last report is stale, and a switch that has cut the network takes minutes to end.
+        if view.is_unreachable(node) {
+            let deadline = view.readiness_deadline();
+            return Some(format!(
+                "waiting for {node}, which is unreachable; it has {deadline} to confirm or roll back"
+            ));
+        }
         let left = view.state.placed.on_node(node.as_str()).count();
         return Some(match member.report {
             Some(report) if report.state == SystemState::NeedsReboot && left > 0 => {
