@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
-use icefield_api::PlanReport;
 use icefield_api::operations::GetCaller;
+use icefield_api::{BaseStatus, PlanReport, RolloutPhase, RolloutState};
 use icefield_build::{Scope, packages};
 use icefield_command::CommandError;
 use icefield_command::rollout::selected_base;
@@ -59,6 +59,9 @@ impl Selection {
         };
         for name in names {
             check_known(name, &applied, &file)?;
+        }
+        if names.iter().any(|name| selected_base(name).is_some()) {
+            check_others_stay_stopped(&runtime.block_on(client.status(None, connect::NO_WAIT))?.bases, names)?;
         }
         if let Some((name, owner)) = names.iter().find_map(|name| applied.declared_by.get_key_value(name)) {
             return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
@@ -133,6 +136,28 @@ fn check_known(name: &ServiceName, applied: &Spec, file: &Spec) -> Result<(), Co
     })
 }
 
+/// A failed base stops the others of its apply only until it changes. They would then get the systems that its failure has kept from them.
+fn check_others_stay_stopped(bases: &[BaseStatus], names: &[ServiceName]) -> Result<(), CommandError> {
+    let (selected, others): (Vec<&BaseStatus>, Vec<&BaseStatus>) =
+        bases.iter().partition(|base| names.iter().any(|name| selected_base(name) == Some(base.name.as_str())));
+    let has_failed = |base: &BaseStatus| {
+        matches!(base.rollout.state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack)
+    };
+    let failed = selected.iter().find(|base| has_failed(base));
+    let waiting = others.iter().find(|base| base.rollout.phase == Some(RolloutPhase::Waiting));
+    match failed.zip(waiting) {
+        Some((BaseStatus { name: failed, .. }, BaseStatus { name: waiting, .. }))
+            if !others.iter().any(|base| base.rollout.paused || has_failed(base)) =>
+        {
+            Err(CommandError::new(format!(
+                "base {waiting} waits for the failed base {failed}, and would go on to its system of that apply"
+            ))
+            .hint(format!("omit --only, or first stop the waiting bases with `icefield rollout pause base/{waiting}`")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns `applied` with `names` as in `file`, or without them if that does not declare them. A base brings its machines along.
 fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
     for name in names {
@@ -204,6 +229,9 @@ fn without_builds(mut spec: Spec) -> Spec {
 
 #[cfg(test)]
 mod tests {
+    use icefield_api::RolloutStatus;
+    use icefield_lab::status::{HEALTHY, status};
+
     use super::*;
 
     fn spec(services: &[(&str, u32)], cpu: &str) -> Spec {
@@ -216,6 +244,34 @@ mod tests {
         let node = serde_json::json!({"n1": {"machine": {"cpu": cpu, "memory": "1GiB"}}});
         let spec = serde_json::json!({"schema": 1, "cluster": "c", "nodes": node, "services": services});
         serde_json::from_value(spec).unwrap()
+    }
+
+    #[test]
+    fn a_failed_base_is_not_changed_alone_while_others_wait_for_it() {
+        let base = |name: &str, state, phase| {
+            let rollout = status([HEALTHY, HEALTHY], state).services.remove(0).rollout.unwrap();
+            BaseStatus {
+                name: name.parse().unwrap(),
+                system: format!("/nix/store/{}-system", "a".repeat(32)).parse().unwrap(),
+                desired: 1,
+                updated: 0,
+                unsupported: 0,
+                pending: 1,
+                held: 0,
+                rollout: RolloutStatus { phase, ..rollout },
+            }
+        };
+        let waiting = |name| base(name, RolloutState::Progressing, Some(RolloutPhase::Waiting));
+        let mut bases = [base("h1", RolloutState::RolledBack, None), waiting("h2"), waiting("h3")];
+        let check = |bases: &[BaseStatus], names: &[&str]| {
+            let names: Vec<ServiceName> = names.iter().map(|name| name.parse().unwrap()).collect();
+            check_others_stay_stopped(bases, &names).map_err(|error| error.text())
+        };
+        assert!(check(&bases, &["base/h1"]).unwrap_err().contains("base h2 waits for the failed base h1"));
+        assert_eq!(check(&bases, &["base/h2"]), Ok(()));
+        assert_eq!(check(&bases, &["base/h1", "base/h2", "base/h3"]), Ok(()));
+        bases[1].rollout.paused = true;
+        assert_eq!(check(&bases, &["base/h1"]), Ok(()));
     }
 
     #[test]
