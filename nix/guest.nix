@@ -9,6 +9,7 @@
 }:
 
 let
+  inherit (config.networking) hostName;
   toplevel = config.system.build.toplevel;
   hasOwnResolver = config.networking.useDHCP;
   tools = "/run/icefield-tools";
@@ -102,8 +103,10 @@ in
     script = ''
       mkdir -p ${tools}
       mount -r -t ext4 LABEL=icefield-tools ${tools}
-      exec ${pkgs.runtimeShell} ${tools}/guest setup
-    '';
+      ${pkgs.runtimeShell} ${tools}/guest setup
+    ''
+    # That has set the replica's name, but /etc/hosts and the services know only the configured one.
+    + lib.optionalString (hostName != "") "echo ${hostName} > /proc/sys/kernel/hostname";
   };
   systemd.services.icefield-serve = {
     description = "Commands and health checks from Icefield";
