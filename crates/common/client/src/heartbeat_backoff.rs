@@ -115,6 +115,7 @@ mod tests {
             lease: Millis::new(lease),
             fence: None,
             unknown: false,
+            no_quorum: false,
             endpoints: BTreeMap::new(),
             trust: None,
             servers: None,

@@ -76,6 +76,7 @@ impl DelegatedNodes {
             lease: self.lease,
             fence: None,
             unknown: false,
+            no_quorum: false,
             endpoints: BTreeMap::new(),
             trust: None,
             servers: None,

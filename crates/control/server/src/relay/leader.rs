@@ -116,6 +116,7 @@ impl BatchContext {
             lease: lease(seen, config, node.as_str(), *now),
             fence: None,
             unknown: !is_known,
+            no_quorum: false,
             endpoints: view::changed_endpoints(state, seen, node, &known),
             trust: state.trust.mark,
             servers: self.servers,

@@ -115,3 +115,16 @@ fn a_stream_ends_at_the_first_line_that_is_no_heartbeat() {
         assert_eq!(send(format!("{good}\n{bad}{good}\n")).text.lines().count(), 1, "{bad:?}");
     }
 }
+
+#[test]
+fn a_leader_that_is_cut_off_tells_its_agents() {
+    let mut group = Group::start_steady(3);
+    let leader = group.leader();
+    let node = Name::new("n1").unwrap();
+    let report = heartbeat();
+    let reply = |group: &Group| group.block_on(group.client_of(leader).heartbeat(&node, &report));
+    wait_until("the node has joined", || reply(&group).is_ok_and(|reply| !reply.no_quorum));
+    group.kill((leader + 1) % 3);
+    group.kill((leader + 2) % 3);
+    wait_until("the leader has no quorum", || reply(&group).is_ok_and(|reply| reply.no_quorum));
+}

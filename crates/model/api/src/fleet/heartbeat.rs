@@ -337,6 +337,9 @@ pub struct HeartbeatReply {
     /// True if the server does not know the report that an [`Alive`] names. The agent must then send a [`Heartbeat`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unknown: bool,
+    /// True if the server is a leader that the other servers no longer answer. Its own machine may be the one that is cut off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_quorum: bool,
     /// The endpoints that have changed since the revisions that the agent knows.
     pub endpoints: BTreeMap<ServiceName, Endpoints>,
     /// The revisions of the cluster's trusted and revoked certificates; absent in a cluster without certificates.

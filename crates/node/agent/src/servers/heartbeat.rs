@@ -74,7 +74,7 @@ pub(crate) struct Heartbeats {
     pub(crate) directory: Option<[u64; 2]>,
     /// The newest measurement of the machine's clock.
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
-    /// The send time of the last acknowledged heartbeat.
+    /// The send time of the last heartbeat that a server with a quorum has acknowledged.
     pub(crate) contact: watch::Sender<Uptime>,
     /// The peer that this node is assigned to probe.
     pub(crate) watched: watch::Sender<Option<WatchedNode>>,
@@ -183,7 +183,10 @@ impl Heartbeats {
         events: &mpsc::UnboundedSender<AgentEvent>,
     ) {
         let reply = &heartbeat.reply;
-        self.contact.send_replace(heartbeat.sent);
+        // A leader on this machine still answers after a new system has cut off its network.
+        if !reply.no_quorum {
+            self.contact.send_replace(heartbeat.sent);
+        }
         self.servers.set_interval(Some(reply.interval.duration()));
         if *self.watched.borrow() != reply.watch {
             self.watched.send_replace(reply.watch.clone());

@@ -157,6 +157,7 @@ fn reply(
         lease,
         fence: *fence.borrow(),
         unknown,
+        no_quorum: false,
         endpoints: updates.collect(),
         trust: None,
         servers: None,

@@ -29,6 +29,8 @@ use crate::relay::leader_reply;
 /// The largest fleet whose agents are redirected to the leader. With so few nodes, followers cannot fill batches, so relaying only doubles
 /// the work.
 const SMALL_FLEET_NODES: usize = 500;
+/// The time without an acknowledgement by a quorum after which a leader tells its agents that it has none.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Processes an agent's report.
 pub(crate) async fn report(
@@ -158,7 +160,9 @@ async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
         Leader::Other(member) if is_small => Some(member.api.clone()),
         _ => None,
     };
-    HeartbeatReply { time: Some(app.clock.reading()), leader, ..reply }
+    let is_leader = matches!(*app.group.leader().borrow(), Leader::Me(_));
+    let no_quorum = is_leader && app.group.since_quorum_ack().is_none_or(|since| since > QUORUM_TIMEOUT);
+    HeartbeatReply { time: Some(app.clock.reading()), leader, no_quorum, ..reply }
 }
 
 /// Handles a batch of agent messages forwarded by another server.
