@@ -160,6 +160,7 @@ impl Agent {
             info: Default::default(),
             generation: machine.number(),
             replicas: machine.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
+            preparing: Vec::new(),
             endpoints: BTreeMap::new(),
             message: None,
             drift: Vec::new(),

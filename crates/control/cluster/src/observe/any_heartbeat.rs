@@ -27,6 +27,7 @@ fn whole() -> Heartbeat {
     Heartbeat {
         api: "https://10.0.0.1:7800".parse().ok(),
         cache: "https://10.0.0.1:7801".parse().ok(),
+        preparing: vec!["web/0".parse().unwrap()],
         endpoints: [(name("db"), None)].into(),
         message: Some("a message".into()),
         drift: vec!["a unit was changed".into()],

@@ -81,6 +81,8 @@ pub(crate) struct NodeObservation {
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
     /// The reports of all its replicas. Copies of the observations share them.
     pub(crate) replicas: Arc<BTreeMap<ReplicaId, ReplicaReport>>,
+    /// The time when the download and unpacking of each replica ended; `None` until then.
+    prepared_at: BTreeMap<ReplicaId, Option<Timestamp>>,
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
     /// The sessions of the servers that handle its heartbeats and relay its liveness.
@@ -98,7 +100,13 @@ impl NodeObservation {
         before: Option<&Self>,
     ) -> Self {
         let predecessors = Predecessors::of(&heartbeat, before);
-        let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
+        let replicas: BTreeMap<_, _> =
+            heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
+        let prepared_at = (before.iter().flat_map(|before| &before.prepared_at))
+            .filter(|(replica, _)| replicas.contains_key(*replica))
+            .map(|(replica, ended)| (replica.clone(), ended.or(Some(at))))
+            .chain(heartbeat.preparing.into_iter().map(|replica| (replica, None)))
+            .collect();
         let mut observed = Self {
             last_seen_at: at,
             reported_at: at,
@@ -137,6 +145,7 @@ impl NodeObservation {
             handing_over: heartbeat.returning,
             endpoints: heartbeat.endpoints,
             replicas: Arc::new(replicas),
+            prepared_at,
             unrecorded: false,
             relay_sessions: Vec::new(),
         };
@@ -160,6 +169,11 @@ impl NodeObservation {
     /// Returns the longest recent gap between its heartbeats.
     pub(crate) fn gap(&self, now: Timestamp) -> Millis {
         self.recent_gap.longest(now)
+    }
+
+    /// Returns the last time at which the node was downloading or unpacking what a replica needs.
+    pub(crate) fn last_preparing(&self, replica: &ReplicaId, now: Timestamp) -> Option<Timestamp> {
+        self.prepared_at.get(replica).map(|ended| ended.unwrap_or(now))
     }
 
     /// Returns the state of a volume's copy with this epoch; `None` if the node has not begun with it.

@@ -40,6 +40,8 @@ pub(crate) struct Agent {
     pub(crate) killed: Vec<(ReplicaId, Bytes)>,
     /// The measurement of its clock.
     pub(crate) clock: Option<icefield_api::ClockReport>,
+    /// The replicas that it does not start yet, because it unpacks their images.
+    pub(crate) preparing: Vec<ReplicaId>,
     /// The results of its driver checks.
     pub(crate) info: icefield_api::NodeInfo,
     /// The number of its starts.
@@ -189,6 +191,9 @@ impl Agent {
                 let planned = volumes.get(key).filter(|planned| planned.preparation.is_none());
                 planned.is_some_and(|planned| VolumeFault::of(planned, self.disk.get(&planned.id)).is_none())
             };
+            if self.preparing.contains(replica) {
+                continue;
+            }
             if !unit.local_volumes().all(is_ready) || unit.is_singleton() && now >= self.fence {
                 continue;
             }
@@ -206,6 +211,7 @@ impl Agent {
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
             info: self.info.clone(),
+            preparing: self.preparing.clone(),
             killed: self.killed.clone(),
             copies: self.copies.clone(),
             inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),

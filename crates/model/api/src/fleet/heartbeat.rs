@@ -56,6 +56,13 @@ pub struct Heartbeat {
     /// All replicas on the node, including those that are being stopped.
     #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaReport>,
+    /// The replicas whose planned revision is being downloaded or unpacked, without an error so far.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>"
+    )]
+    pub preparing: Vec<ReplicaId>,
     /// The services whose endpoints the node's replicas use, each with the revision of the endpoints that the agent knows, if any.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub endpoints: BTreeMap<ServiceName, Option<Revision>>,
@@ -188,6 +195,7 @@ impl Heartbeat {
             info: NodeInfo::default(),
             generation: GenerationNumber::NONE,
             replicas: Vec::new(),
+            preparing: Vec::new(),
             endpoints: BTreeMap::new(),
             message: None,
             drift: Vec::new(),

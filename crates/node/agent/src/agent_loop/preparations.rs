@@ -88,6 +88,11 @@ impl Preparations {
         Some(state.last_error.clone().unwrap_or_else(|| "waiting for its image to be unpacked".into()))
     }
 
+    /// Returns true during the first attempt to prepare a revision.
+    pub(super) fn is_running(&self, revision: &Revision) -> bool {
+        self.units.get(revision).is_some_and(|state| state.is_running && state.failures == 0)
+    }
+
     /// Returns the last error of each unit that could not be prepared.
     pub(super) fn errors(&self) -> impl Iterator<Item = String> {
         self.units.values().filter_map(|state| state.last_error.clone())

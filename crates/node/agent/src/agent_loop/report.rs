@@ -47,6 +47,7 @@ impl AgentLoop {
             floating_ips: self.floating_ips.reports.clone(),
             generation: self.generation.number(),
             replicas,
+            preparing: self.requirements.preparing.clone(),
             endpoints: self.requirements.endpoints.revisions().clone(),
             message: (!problems.is_empty()).then(|| problems.join("; ").into()),
             drift: self.drift.findings().into_iter().map(Line::from).collect(),

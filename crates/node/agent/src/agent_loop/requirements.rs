@@ -27,6 +27,8 @@ pub(super) struct Requirements {
     pub(super) closures: Closures,
     pub(super) endpoints: EndpointFiles,
     pub(super) preparations: Preparations,
+    /// The replicas that wait for a download, or for their image to be unpacked.
+    pub(super) preparing: Vec<ReplicaId>,
     /// The time of the next check for disk pressure.
     pub(super) next_gc: Option<Moment>,
     dirs: DataDir,
@@ -42,6 +44,7 @@ impl Requirements {
             closures: Closures::new(dirs.closures(), dirs.packages()),
             endpoints: EndpointFiles::new(dirs.clone()),
             preparations: Preparations::default(),
+            preparing: Vec::new(),
             next_gc: None,
             dirs: dirs.clone(),
             missing_secrets: watch::Sender::default(),
@@ -67,8 +70,14 @@ impl Requirements {
         set(&self.missing_secrets, self.secrets.retain_planned(node_config));
         set(&self.missing_closures, self.closures.missing(&planned_closures(node_config)));
         let mut waiting = BTreeMap::new();
+        self.preparing.clear();
         for (id, replica) in &node_config.replicas {
             let Some(planned) = node_config.unit(id) else { continue };
+            if self.closures.is_fetching(&planned.unit, &node_config.system)
+                || self.preparations.is_running(&replica.revision)
+            {
+                self.preparing.push(id.clone());
+            }
             let reason = self.blocked_reason(id, &planned.unit, &node_config.system);
             let reason = reason.or_else(|| self.gateway_wait_reason(id, node_config));
             if let Some(reason) = reason.or_else(|| self.preparations.blocked_reason(&replica.revision)) {

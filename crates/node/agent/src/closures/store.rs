@@ -65,6 +65,13 @@ impl Closures {
         })
     }
 
+    /// Returns true if `unit` lacks closures, and no attempt to fetch one of them has failed.
+    pub(crate) fn is_fetching(&self, unit: &Unit, system: &str) -> bool {
+        let mut missing =
+            unit.run.store_paths_for_system(system).filter(|path| !self.present.contains(*path)).peekable();
+        missing.peek().is_some() && missing.all(|path| !self.failures.contains_key(path))
+    }
+
     /// Returns the last error of each closure that is still missing.
     pub(crate) fn errors(&self) -> impl Iterator<Item = String> {
         self.failures.values().map(ToString::to_string)

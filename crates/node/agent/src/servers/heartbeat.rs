@@ -25,6 +25,7 @@ pub(crate) struct Report {
     pub(crate) generation: GenerationNumber,
     /// The replica reports, each with its last transition time.
     pub(crate) replicas: Vec<(Moment, ReplicaReport)>,
+    pub(crate) preparing: Vec<ReplicaId>,
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
     pub(crate) message: Option<Line>,
     pub(crate) info: icefield_api::NodeInfo,
@@ -285,6 +286,7 @@ impl Heartbeats {
             info: report.info.clone(),
             generation: report.generation,
             replicas: report.replicas.iter().map(since).collect(),
+            preparing: report.preparing.clone(),
             endpoints: report.endpoints.clone(),
             message: report.message.clone(),
             drift: report.drift.clone(),

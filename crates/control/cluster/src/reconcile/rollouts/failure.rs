@@ -11,6 +11,9 @@ const MAX_CRASHES: u32 = 3;
 /// The divisor of the step deadline that gives the crash loop grace period.
 const CRASH_GRACE_DIVISOR: u64 = 4;
 
+/// The longest time for downloading and unpacking a revision that does not count towards the step deadline.
+const MAX_PREPARATION: Millis = Millis::new(30 * 60_000);
+
 impl RolloutView<'_> {
     /// Returns the reason why the rollout has failed, if its replicas or its analysis show a failure.
     pub(super) fn failure(&self) -> Option<String> {
@@ -118,8 +121,10 @@ impl RolloutView<'_> {
             },
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
+        let has_started =
+            replica.report.is_some_and(|report| report.state != ReplicaState::Starting || report.pid.is_some());
         let advice = match health {
-            Some(_) if replica.serves() => "",
+            Some(_) if replica.serves() || !has_started => "",
             Some(health) if health.grace > deadline => {
                 "; if it is only slow to start, raise the `deadline` of its update"
             }
@@ -131,7 +136,10 @@ impl RolloutView<'_> {
 
     /// Returns the start of the readiness deadline of `replica`.
     fn started(&self, replica: &ReplicaView<'_>) -> Timestamp {
-        self.record.rollout.stepped.max(self.decided(replica))
+        let requested = self.record.rollout.stepped.max(self.decided(replica));
+        let node = replica.assignment.and_then(|assignment| self.seen.node(assignment.node.as_str()));
+        let prepared = node.and_then(|node| node.last_preparing(&replica.id, self.now));
+        prepared.map_or(requested, |prepared| prepared.clamp(requested, requested + MAX_PREPARATION))
     }
 
     fn time_since(&self, start: Timestamp) -> Millis {
