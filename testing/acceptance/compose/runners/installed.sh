@@ -22,3 +22,7 @@ diagnose() {
   icefield events -n 40
   icefield status
 }
+
+pg_isready() {
+  /opt/run pg_isready "$@"
+}
