@@ -10,6 +10,7 @@ use parse_dockerfile::{Flag, Instruction, parse};
 
 /// Returns `dockerfile` with each image name after `FROM`, `COPY --from=` and `RUN --mount=from=` replaced by the result of `rename`.
 /// `arguments` are the values of the build's `ARG`s. References to stages get the spelling of their declarations, and `--link` is dropped.
+/// Bind mounts become `nosuid`.
 ///
 /// Names for which `rename` returns `None` stay, and so does a file that cannot be parsed: Podman reports what is wrong with them.
 pub(super) fn rename_images(
@@ -78,6 +79,10 @@ fn find_edits(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Ra
             }
             let source = source_of(flag, dockerfile).filter(|(_, name)| name.parse::<usize>().is_err());
             edits.extend(source.map(|(span, name)| (span, resolve(name, &all_stages))));
+            // The sandbox of a push locks this option on, and Podman 4 cannot make a mount read-only without asking for it.
+            if is_bind_mount(flag) {
+                edits.push((flag.span().end..flag.span().end, Edit::Text(",nosuid".into())));
+            }
         }
     }
     edits
@@ -106,6 +111,11 @@ fn without_here_documents(dockerfile: &str) -> String {
         }
     }
     lines.join("\n")
+}
+
+fn is_bind_mount(flag: &Flag<'_>) -> bool {
+    let mut fields = flag.value.iter().flat_map(|value| value.value.split(','));
+    flag.name.value == "mount" && fields.find_map(|field| field.strip_prefix("type=")).is_none_or(|kind| kind == "bind")
 }
 
 /// Returns the place and the value of the stage or image in `--from=NAME` or `--mount=…,from=NAME`.
@@ -196,7 +206,7 @@ COPY --chown=1 --from=prom/prometheus /c /c
         let expected = dockerfile
             .replace("$BASE AS", "<python:3.11-slim> AS")
             .replace("build-${TARGETARCH}", "Build-amd64")
-            .replace("alpine:3", "<alpine:3>")
+            .replace("alpine:3,target=/a", "<alpine:3>,target=/a,nosuid")
             .replace("${REGISTRY:+${REGISTRY}/}${GIVEN}:${TAG:-22}", "<node:22>")
             .replace("prom/prometheus", "<prom/prometheus>");
         assert_eq!(marked(dockerfile), expected);
@@ -214,6 +224,10 @@ COPY --chown=1 --from=prom/prometheus /c /c
     fn what_only_buildkit_accepts_is_respelled() {
         let dockerfile = "FROM a AS Build\nFROM build\nCOPY --link --from=BUILD / /\nADD --link=true b /";
         assert_eq!(marked(dockerfile), "FROM <a> AS Build\nFROM Build\nCOPY  --from=Build / /\nADD  b /");
+        assert_eq!(
+            marked("FROM a\nRUN --mount=target=/b,from=b c"),
+            "FROM <a>\nRUN --mount=target=/b,from=<b>,nosuid c"
+        );
     }
 
     #[test]
