@@ -159,10 +159,10 @@ mod platforms {
         assert_eq!(fleet.holders(&taken), [1]);
 
         let shell = fleet.machines[2].shell();
-        shell.run("mount --bind /etc/hostname /usr/sbin/keepalived");
+        shell.run("mv /usr/sbin/keepalived /");
         fleet.apply(&format!("'{ADDRESS}'"));
         wait_for_status(&fleet, |status| status.contains("cannot move to m2: keepalived is not installed"));
-        shell.run("umount /usr/sbin/keepalived");
+        shell.run("mv /keepalived /usr/sbin");
         fleet.wait_for_backups();
         wait_until_healthy(&fleet, ADDRESS, fleet.wait_for_holder(ADDRESS, None));
     }

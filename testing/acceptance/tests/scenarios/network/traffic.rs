@@ -167,6 +167,8 @@ gateway("public", routes = [route("/*", to = "web")])"#
         let outsider = Origin::machine(two.shell());
         outsider.wait_for(&tcp(PUBLIC, 19000), "site-0 203.0.113.2");
         outsider.assert_denied(&[tcp(PUBLIC, 7000)]);
+        // The check rightly warns of the LLMNR port of Debian's systemd-resolved.
+        one.run("echo LLMNR=no >> /etc/systemd/resolved.conf; systemctl restart systemd-resolved");
         let report = one.run("icefield cluster security check");
         assert!(report.contains("pass  2.7") && report.contains("pass  2.8"), "{report}");
 
