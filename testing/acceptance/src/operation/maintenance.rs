@@ -149,6 +149,7 @@ pub(super) fn reinstall(scenario: &mut Scenario, victim: Victim<'_>) -> Expected
     retire(scenario, victim);
     scenario.fleet.machine(victim.name).shell().run(
         "systemctl disable --now icefield-agent icefield-server icefield-git
+        findmnt -rno TARGET | grep ^/var/lib/icefield/ | tac | xargs -r umount -l
         rm -r /var/lib/icefield /etc/systemd/system/icefield-*.service /usr/local/bin/icefield*",
     );
     scenario.fleet.install_on(victim.name, "--as-server");

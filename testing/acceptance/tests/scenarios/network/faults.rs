@@ -50,7 +50,7 @@ mod platforms {
 
         let page = include_str!("../../../../../docs/install.md");
         let commands = page.split_once("On the machine itself:\n\n").unwrap().1.split_once("\n\n").unwrap().0;
-        two.run(&format!("set +e\n{commands}\ntrue"));
+        two.run(&format!("set +e\n{commands}\ntest ! -e /var/lib/icefield"));
         let left = two.run("nft list tables; ip address; ip route show table all");
         assert!(["icefield", "ice-", "lo:ice", "proto 77"].iter().all(|text| !left.contains(text)), "{left}");
     }
