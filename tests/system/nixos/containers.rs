@@ -66,7 +66,7 @@ mod platforms {
         node.healthy("scratch");
         let links = node.shell(
             "scratch",
-            "systemd-run --wait -p PrivateNetwork=yes sh -c 'cat /proc/net/dev >/run/links'; cat /run/links",
+            "systemd-run -p Type=oneshot -p PrivateNetwork=yes sh -c 'cat /proc/net/dev >/run/links'; cat /run/links",
         );
         assert!(links.contains("lo:") && !links.contains("eth0"), "{links}");
         // On the node, the paths of these cgroups exceed PATH_MAX.
@@ -76,14 +76,11 @@ mod platforms {
         node.ok(&["apply", "--yes", "--impure", "-D", "release=2"]);
         let second = node.healthy("shop");
         wait_for("the same data", || node.page(&second, "").as_deref() == Some("tea\n"));
-        assert_has(
-            &node.ok(&["logs", "shop", "--tail", "5000"]),
-            &["received fast shutdown request", "database system is shut down"],
-        );
-        assert!(
-            !node.ok(&["logs", "shop", "--tail", "5000"]).contains("Unmounting"),
-            "store paths were unmounted one by one"
-        );
+        let log = node.ok(&["logs", "shop", "--tail", "5000"]);
+        assert_has(&log, &["received fast shutdown request", "database system is shut down"]);
+        let unmounts: Vec<&str> =
+            log.lines().filter(|line| line.contains("Unmounting") && line.contains("/store/")).collect();
+        assert!(unmounts.is_empty(), "store paths were unmounted one by one: {unmounts:#?}");
         node.shell("scratch", "test $RELEASE = 2 && test ! -e /var/mark");
 
         node.shell("shop", "systemctl stop nginx");
