@@ -48,8 +48,8 @@ fn subscriber<W>(filter: Option<EnvFilter>, format: LogFormat, writer: W) -> imp
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    // Somebody who sets a filter is debugging, and needs every event.
-    let rate_limit = filter.is_none().then(RaftRateLimit::default);
+    // Somebody who sets a filter is debugging, and needs every event of Raft.
+    let rate_limit = RateLimit { limits_raft: filter.is_none(), last_logged: Mutex::default() };
     let filter = filter.unwrap_or_else(|| EnvFilter::new(DEFAULT_FILTER));
     let output = fmt::layer().with_writer(writer);
     let output = match format {
@@ -59,19 +59,22 @@ where
     tracing_subscriber::registry().with(output).with(rate_limit).with(filter)
 }
 
-/// Limits each of openraft's log statements to one event per minute. Some, such as a failed snapshot transfer, are in retry loops.
-#[derive(Default)]
-struct RaftRateLimit {
+/// Limits log statements in retry loops to one event per minute each. Ours have the field `throttled = true`.
+struct RateLimit {
+    /// True if all of openraft's statements are limited, too. Some, such as a failed snapshot transfer, are in retry loops.
+    limits_raft: bool,
     last_logged: Mutex<HashMap<Identifier, Instant>>,
 }
 
-impl RaftRateLimit {
+impl RateLimit {
     const INTERVAL: Duration = Duration::from_secs(60);
 }
 
-impl<S: Subscriber> Layer<S> for RaftRateLimit {
+impl<S: Subscriber> Layer<S> for RateLimit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        if !event.metadata().target().starts_with("openraft") {
+        let is_throttled = event.metadata().fields().field("throttled").is_some()
+            || (self.limits_raft && event.metadata().target().starts_with("openraft"));
+        if !is_throttled {
             return true;
         }
         let callsite = event.metadata().callsite();
@@ -106,6 +109,12 @@ mod tests {
         });
         assert_eq!(lines[0]["fields"], json!({"message": "started", "pid": 7}));
         assert_eq!(lines[0]["spans"], json!([{"name": "agent", "node": "n1"}, {"name": "replica", "id": "web/0"}]));
+    }
+
+    #[test]
+    fn a_throttled_statement_is_logged_once_with_any_filter() {
+        let log = || (0..3).for_each(|attempt| tracing::warn!(throttled = true, attempt, "failed"));
+        assert_eq!([None, Some("debug")].map(|filter| capture(filter, log).len()), [1, 1]);
     }
 
     #[test]
