@@ -155,7 +155,7 @@ impl Supervisor {
     fn replace(&mut self, worker: &mut Worker, program: String) {
         match self.start(&program) {
             Ok(next) => {
-                tracing::info!("a new worker has taken over");
+                tracing::info!(program, "a new worker has taken over");
                 self.retire(std::mem::replace(worker, next));
                 self.program = program;
             }

@@ -31,7 +31,9 @@ pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
         Some(address) => {
             let mut worker = vec!["proxy".into(), files.config.clone().into(), files.endpoints.clone().into()];
             worker.extend(arguments.memory.map(|bytes| format!("--memory={bytes}").into()));
+            tracing::info!(version = env!("CARGO_PKG_VERSION"), address, "starting the proxy");
             icefield_proxy::supervise(&files, &address, &arguments.ports, worker)?;
+            tracing::info!("the proxy has shut down");
         }
         None => icefield_proxy::work(&files, arguments.memory.map(Bytes::new), std::io::stdout())?,
     }

@@ -143,6 +143,7 @@ enum Shutdown {
 }
 
 async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), name = config.name, listen = %config.listen, "starting the server");
     let joins = matches!(config.start_mode, StartMode::Join { .. });
     // `icefield dev` has no certificates, and its clock steps whenever a laptop wakes up.
     let follows_clock = matches!(config.security, Security::Tls { .. });
@@ -185,6 +186,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
         let code = if matches!(error, ServerError::Removed(_)) { EXIT_SERVER_REMOVED } else { 1 };
         CommandError::caused_by("the server stopped", &error).code(code)
     })?;
+    tracing::info!("the server has shut down");
     Ok(shutdown)
 }
 

@@ -96,6 +96,7 @@ impl Heartbeats {
         let mut interval = self.timings.heartbeat;
         let mut backoff = HeartbeatBackoff::default();
         let mut is_acked = true;
+        let mut has_connected = false;
         // The number of the newest report, and whether a server has it already.
         let mut number = 1;
         let mut known = false;
@@ -135,9 +136,12 @@ impl Heartbeats {
             };
             let next = match answer {
                 Ok(reply) => {
-                    if !std::mem::replace(&mut is_acked, true) {
+                    if !has_connected {
+                        tracing::info!("connected to a server");
+                    } else if !is_acked {
                         tracing::info!("reconnected to a server");
                     }
+                    (has_connected, is_acked) = (true, true);
                     known = !reply.unknown;
                     interval = reply.interval.duration().max(Self::MIN_INTERVAL);
                     backoff.record_success(&reply);

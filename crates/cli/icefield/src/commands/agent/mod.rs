@@ -235,13 +235,16 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
 }
 
 async fn serve(config: AgentConfig) -> Result<(), AgentError> {
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), node = %config.node, "starting the agent");
     let mut agent = Agent::start(config).await?;
     let signal = tokio::select! {
         signal = shutdown_signal() => signal,
         error = agent.failed() => return Err(error),
     };
     // A restart by systemd must not affect the replicas, but Ctrl-C stops them.
-    agent.shut_down(if signal == SignalKind::interrupt() { Shutdown::Stop } else { Shutdown::Leave }).await
+    agent.shut_down(if signal == SignalKind::interrupt() { Shutdown::Stop } else { Shutdown::Leave }).await?;
+    tracing::info!("the agent has shut down");
+    Ok(())
 }
 
 /// Returns the users that services run as. In a dev cluster, they run as the developer.

@@ -72,6 +72,11 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         }
         None => None,
     };
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        servers = cluster.server.join(" "),
+        "starting the git endpoint"
+    );
     let client = connections.client(None);
     let command = options.session_command(cluster);
     let endpoint = Endpoint::new(client.clone(), identity.clone(), developer, command, options.directories()?)?;
@@ -92,7 +97,10 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         };
         tokio::select! {
             ended = serving => ended,
-            _ = shutdown_signal() => Ok(0),
+            _ = shutdown_signal() => {
+                tracing::info!("the git endpoint has shut down");
+                Ok(0)
+            }
         }
     })
 }
@@ -134,7 +142,9 @@ async fn start(
                 None => HostKey::of_cluster(client).await,
             };
             match found {
-                Err(error) if error.is_transient() => tracing::warn!(%error, "waiting for the host key"),
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(throttled = true, %error, "waiting for the host key")
+                }
                 found => break found?,
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
