@@ -1,8 +1,10 @@
 //! Agents, servers and nodes that are killed, and services that do not become healthy.
 
+use std::fs;
 use std::time::{Duration, Instant};
 
 use super::{SLEEPERS, pids};
+use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, kill, replicas};
 
 #[test]
@@ -56,7 +58,8 @@ fn a_killed_leader_is_replaced_and_nothing_is_lost() {
 fn a_dead_nodes_replicas_start_elsewhere_and_it_comes_back() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
-    let cluster = DevCluster::start(&environment, &file, None);
+    // A temporary directory would be deleted with the logs of the shutdown.
+    let cluster = DevCluster::start(&environment, &file, Some(&environment.path("data")));
     environment.ok(["dev", "kill-node", "b"]);
     let status = cluster.until("its replica is healthy elsewhere", |status| {
         all_healthy(status) && replicas(status).iter().all(|replica| replica["node"] != "b")
@@ -70,7 +73,28 @@ fn a_dead_nodes_replicas_start_elsewhere_and_it_comes_back() {
     cluster.until("the node is back", |status| {
         status["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready") && all_healthy(status)
     });
+    let logs = cluster.directory().join("logs");
+    let log = |process: &str| fs::read_to_string(logs.join(format!("{process}.log"))).unwrap();
+    // Only the leader logs events, and any server may have been the leader.
+    let of_servers = || ["s1", "s2", "s3"].map(log).concat();
+    wait_for("the log to have the node's return", || of_servers().contains("node b: returned"));
     cluster.stop();
+
+    let version = format!("version=\"{}\"", env!("CARGO_PKG_VERSION"));
+    let assert_logged = |log: String, lines: &[&str]| {
+        for line in lines {
+            assert!(log.contains(line), "{line:?} is missing in:\n{log}");
+        }
+    };
+    let start = format!("starting the server {version} name=\"s1\"");
+    assert_logged(log("s1"), &[&start, "cluster membership", "the server has shut down"]);
+    assert_logged(
+        of_servers(),
+        &["this server was elected leader", "following the leader", " applied: ", "node b: lost"],
+    );
+    assert!(!of_servers().contains("sleeper/"), "replicas would flood the log:\n{}", of_servers());
+    let start = format!("starting the agent {version} node=a");
+    assert_logged(log("node-a"), &[&start, "connected to a server", "applying generation", "the agent has shut down"]);
 }
 
 #[test]

@@ -126,6 +126,17 @@ fn a_leader_restarted_at_a_new_address_rejoins() {
     let reported = log.lines().filter(|line| line.contains(&format!("server {other} at"))).count();
     assert_eq!(reported, 1, "{log}");
     assert!(!log.contains('\u{1b}'), "a file has no colours: {log}");
+
+    // The leader is now the last server, and then gets its quorum back.
+    let last = leader(&cluster);
+    let follower = ["s1", "s2", "s3"].into_iter().find(|server| *server != other && *server != last).unwrap();
+    let before = cluster.read_log(&last).len();
+    cluster.kill(follower);
+    wait_for("the loss of the quorum", || {
+        cluster.read_log(&last)[before..].contains("no quorum: replicas keep running")
+    });
+    cluster.server(follower, &[]);
+    wait_for("the return of the quorum", || cluster.read_log(&last)[before..].contains("the quorum is restored"));
 }
 
 mod platforms {

@@ -258,8 +258,10 @@ impl LeaderState {
                     tracing::debug!(?refused, "command rejected: the state changed concurrently");
                     return false;
                 }
+                // The next leader decides again.
+                Err(ProposeError::NotLeader) => return false,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot commit a command");
+                    tracing::warn!(throttled = true, %error, "cannot commit the leader's decisions; retrying");
                     return false;
                 }
             }

@@ -5,6 +5,7 @@
 //!
 //! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
 //! - `catalog_updater` keeps the list of all endpoints up to date on the leader, for clients that watch them.
+//! - `cluster_log` logs elections, membership, the quorum, applies and the events of machines.
 //! - `http` is the API, which every server serves.
 //! - `relay` stands between a server's agents and the leader: batches, delegated keepalives, long polls for node configs and endpoints.
 //! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.
@@ -24,6 +25,7 @@ mod acme;
 mod backups;
 mod catalog_updater;
 mod clock;
+mod cluster_log;
 mod extras;
 mod http;
 mod leader_state;

@@ -22,6 +22,7 @@ use tracing::{Instrument, info_span};
 
 use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
+use crate::cluster_log::ClusterLog;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leader_state::LeaderState;
@@ -158,6 +159,7 @@ impl Server {
         icefield_raft::check_format(&config.data).map_err(GroupError::from)?;
         let api = own_url(&config, address)?;
         let clock = Clock::start();
+        let started = clock.now();
         // Separate connections keep a large message to a server from blocking heartbeats to it.
         let options =
             HttpOptions { connect: Duration::from_secs(1), separate_connections: true, ..HttpOptions::default() };
@@ -256,6 +258,7 @@ impl Server {
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
         let listener =
             tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe())).id();
+        tasks.spawn_on(ClusterLog::new(Arc::clone(&group), timings, started).run(), &runtimes.control);
         tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
         tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);

@@ -158,6 +158,9 @@ pub(crate) enum AuditedDenial {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
+        if self.body.code == ErrorCode::Internal {
+            tracing::error!(throttled = true, error = self.body.message, "a request failed");
+        }
         let rejection = match self.body.code {
             ErrorCode::Forbidden => Some(AuditedDenial::Forbidden(self.body.message.clone())),
             ErrorCode::InvalidSpec | ErrorCode::TooLarge => Some(AuditedDenial::Invalid(self.body.message.clone())),

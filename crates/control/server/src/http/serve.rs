@@ -123,7 +123,7 @@ impl Host for RouterService {
         if let Some(identity) = member
             && let Err(full) = claim_slot(&slot, &identity)
         {
-            tracing::warn!(%identity, slots = full.slots, "rejected a machine's connection: too many connections");
+            tracing::warn!(throttled = true, %identity, slots = full.slots, "rejected a machine's connection: too many connections");
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });

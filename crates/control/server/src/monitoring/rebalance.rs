@@ -78,7 +78,7 @@ async fn round(app: &App, rule: RebalanceRule) -> Result<(), ApiError> {
     }
     let command = rebalance::start_command(app, state, RebalanceStart { version, changes, reservations }).await?;
     if let Err(error) = app.group.propose(command).await {
-        tracing::debug!(%error, "cannot commit a scheduled rebalance");
+        tracing::warn!(throttled = true, %error, "cannot commit a scheduled rebalance");
     }
     Ok(())
 }

@@ -150,12 +150,20 @@ fn due(state: &State, member_names: &BTreeSet<String>) -> Option<KeyTask> {
 pub(crate) async fn maintain(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
     /// The delay after each round: changes within it are handled together.
     const MIN_INTERVAL: Duration = Duration::from_millis(200);
+    /// The number of failed rounds that are logged only for debugging. Some fail during each start and election.
+    const EXPECTED_FAILURES: u32 = 20;
     let mut changes = group.changes();
+    let mut failures = 0_u32;
     loop {
         changes.borrow_and_update();
         let acted = reconcile(&group, &vault, &http, clock).await;
-        if let Err(error) = &acted {
-            tracing::debug!(%error, "the cluster key is not up to date yet");
+        failures = if acted.is_err() { failures.saturating_add(1) } else { 0 };
+        match &acted {
+            Err(error) if failures > EXPECTED_FAILURES => {
+                tracing::warn!(throttled = true, %error, "cannot update the cluster key; retrying")
+            }
+            Err(error) => tracing::debug!(%error, "the cluster key is not up to date yet"),
+            Ok(_) => {}
         }
         tokio::time::sleep(MIN_INTERVAL).await;
         // The group's members can change without a change of the state, so it also looks at them at intervals.

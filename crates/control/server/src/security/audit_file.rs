@@ -33,7 +33,9 @@ pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watc
                     written = last;
                     progress.send_replace(last);
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "cannot append to {}; retrying", path.display()),
+                Ok(Err(error)) => {
+                    tracing::warn!(throttled = true, %error, "cannot append to {}; retrying", path.display())
+                }
                 Err(error) => tracing::error!(%error, "cannot write the audit log; this is a bug in Icefield"),
             }
         }
@@ -49,9 +51,9 @@ fn last_number(path: &Path) -> u64 {
     let Ok(content) = fs::read(path) else { return 0 };
     let whole = content.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     if whole < content.len()
-        && let Ok(file) = File::options().write(true).open(path)
+        && let Err(error) = File::options().write(true).open(path).and_then(|file| file.set_len(whole as u64))
     {
-        drop(file.set_len(whole as u64));
+        tracing::warn!(%error, "cannot cut a partial entry off {}", path.display());
     }
     // A corrupt line is skipped: its entry is written again, and those before it are not.
     let mut entries = content[..whole].rsplit(|byte| *byte == b'\n').map(serde_json::from_slice::<AuditEntry>);

@@ -175,7 +175,7 @@ pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Au
     let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.audit(facts).await {
-            tracing::debug!(?error, "cannot record a denied request in the audit log");
+            tracing::warn!(throttled = true, ?error, "cannot record a denied request in the audit log");
         }
     });
 }

@@ -96,7 +96,7 @@ impl ScalingDecisions {
         ];
         for command in commands.into_iter().flatten() {
             if let Err(error) = app.group.propose(command).await {
-                tracing::debug!(%error, "cannot commit an autoscaling decision");
+                tracing::warn!(throttled = true, %error, "cannot commit an autoscaling decision");
             }
         }
     }
