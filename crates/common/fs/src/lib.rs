@@ -66,6 +66,14 @@ pub fn write_public(path: &Path, content: &[u8]) -> io::Result<()> {
     replace(path, content, 0o644, Durability::PowerLoss)
 }
 
+/// Reads a text file that others write. Invalid UTF-8 is replaced, so that one comment or name does not hide all other lines.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_lossy(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}
+
 fn create(path: &Path, content: &[u8], mode: u32, durability: Durability) -> io::Result<()> {
     // An earlier file may be a link, or be open in another process.
     match fs::remove_file(path) {

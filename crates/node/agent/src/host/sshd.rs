@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use icefield_fs::read_lossy;
+
 /// Returns the ports in `sshd_config` and `sshd_config.d/*.conf` of `directory`, or 22 if they name none. Without `sshd_config`,
 /// there are no ports.
 pub(super) fn sshd_ports(directory: &Path) -> BTreeSet<u16> {
-    let Ok(main) = fs::read_to_string(directory.join("sshd_config")) else { return BTreeSet::new() };
+    let Ok(main) = read_lossy(directory.join("sshd_config")) else { return BTreeSet::new() };
     let included = fs::read_dir(directory.join("sshd_config.d"))
         .into_iter()
         .flatten()
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| path.extension().is_some_and(|extension| extension == "conf"))
-        .filter_map(|path| fs::read_to_string(path).ok());
+        .filter_map(|path| read_lossy(path).ok());
     let texts: Vec<String> = included.chain([main]).collect();
     let ports: BTreeSet<u16> = texts.iter().flat_map(|text| text.lines()).filter_map(port).collect();
     if ports.is_empty() { [22].into() } else { ports }
@@ -39,5 +41,7 @@ mod tests {
         fs::create_dir(path.join("sshd_config.d")).unwrap();
         fs::write(path.join("sshd_config.d/moved.conf"), "  port 2222\nPort=2223\n").unwrap();
         assert_eq!(sshd_ports(path), [2222, 2223].into());
+        fs::write(path.join("sshd_config"), b"# ge\xe4ndert\nPort 24\n").unwrap();
+        assert_eq!(sshd_ports(path), [24, 2222, 2223].into(), "a comment need not be UTF-8");
     }
 }

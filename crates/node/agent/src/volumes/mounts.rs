@@ -113,19 +113,21 @@ impl Mounter {
     }
 }
 
-/// True if something is mounted on `directory`.
+/// True if something is known to be mounted on `directory`.
 pub(super) fn is_mounted(directory: &Path) -> bool {
-    mounted_within(directory).any(|within| within.is_empty())
+    mounted_within(directory).is_some_and(|mounts| mounts.iter().any(String::is_empty))
 }
 
-/// Returns true if something is mounted on `directory` or anywhere in it.
+/// Returns true if something may be mounted on `directory` or anywhere in it.
 pub(crate) fn has_mounts(directory: &Path) -> bool {
-    mounted_within(directory).next().is_some()
+    mounted_within(directory).is_none_or(|mounts| !mounts.is_empty())
 }
 
-/// Returns the paths within `directory` on which something is mounted, as the kernel writes them.
-fn mounted_within(directory: &Path) -> impl Iterator<Item = String> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+/// Returns the paths within `directory` on which something is mounted, as the kernel writes them; `None` if they are unknown.
+fn mounted_within(directory: &Path) -> Option<Vec<String>> {
+    let mounts = icefield_fs::read_lossy("/proc/self/mountinfo")
+        .inspect_err(|error| tracing::warn!(throttled = true, %error, "cannot list the mounts"))
+        .ok()?;
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned()).display().to_string();
     // The kernel writes spaces and similar characters in octal there.
     let written = directory.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012");
@@ -133,5 +135,5 @@ fn mounted_within(directory: &Path) -> impl Iterator<Item = String> {
         let within = line.split(' ').nth(4)?.strip_prefix(&written)?;
         (within.is_empty() || within.starts_with('/')).then(|| within.to_owned())
     };
-    mounts.lines().filter_map(within).collect::<Vec<_>>().into_iter()
+    Some(mounts.lines().filter_map(within).collect())
 }

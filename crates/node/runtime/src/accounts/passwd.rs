@@ -19,8 +19,8 @@ pub(super) struct Passwd {
 impl Passwd {
     /// Reads both files. On a machine without them, users can only be named by number.
     pub(super) fn read() -> Self {
-        let text = |path: &str| fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        Self { users: text("/etc/passwd").unwrap_or_default(), groups: text("/etc/group").unwrap_or_default() }
+        let text = |path: &str| icefield_fs::read_lossy(path).unwrap_or_default();
+        Self { users: text("/etc/passwd"), groups: text("/etc/group") }
     }
 
     #[cfg(test)]

@@ -96,7 +96,8 @@ pub(crate) struct ImageUser {
 impl ImageUser {
     /// Looks up `USER` or `USER:GROUP` in the files below the current root. An empty string stands for root.
     pub(super) fn find(text: &str) -> io::Result<Self> {
-        let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
+        // An image need not have these files.
+        let read = |file: &str| icefield_fs::read_lossy(file).unwrap_or_default();
         Self::parse(text, &read("/etc/passwd"), &read("/etc/group"))
     }
 

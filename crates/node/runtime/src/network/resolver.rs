@@ -1,7 +1,7 @@
 //! The DNS server of a sandbox. Its sockets are in the sandbox's network namespace, and its process is in the host's. It responds from a
 //! file, so it works while the agent is down.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -77,7 +77,8 @@ pub(super) fn start_for_guest(dirs: &ReplicaDir, path: &Path) -> io::Result<()> 
 
 /// Returns the text of `/etc/resolv.conf` for a sandbox whose DNS server is at `server`.
 pub(crate) fn resolv_conf(server: Ipv4Addr) -> String {
-    with_search_list(server, &fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+    // A machine without the file has no search list.
+    with_search_list(server, &icefield_fs::read_lossy("/etc/resolv.conf").unwrap_or_default())
 }
 
 fn with_search_list(server: Ipv4Addr, of_host: &str) -> String {
