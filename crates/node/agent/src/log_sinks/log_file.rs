@@ -26,24 +26,29 @@ pub(super) struct LogFile {
 }
 
 /// Opens the files of a replica's log, the oldest first. Logs of earlier runs that the node still keeps are part of it.
-pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
+pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> io::Result<Vec<LogFile>> {
     // The live log is moved to the archive when its replica is removed. Opening it first ensures that no file is missed.
-    let mut present = open_files(&dirs.replica(id).log());
+    let mut present = open_files(&dirs.replica(id).log())?;
     let ended = archived_logs::replica_log_paths(dirs, id, Timestamp::EPOCH);
-    let mut files: Vec<LogFile> = ended.iter().flat_map(|log| open_files(log)).collect();
+    let mut files = Vec::new();
+    for log in &ended {
+        files.extend(open_files(log)?);
+    }
     present.retain(|file| files.iter().all(|ended| ended.inode != file.inode));
     files.append(&mut present);
-    files
+    Ok(files)
 }
 
 /// Opens a log's current and rotated files.
-fn open_files(log: &Path) -> Vec<LogFile> {
+fn open_files(log: &Path) -> io::Result<Vec<LogFile>> {
     let mut files: Vec<LogFile> = Vec::new();
     for number in 0.. {
         match LogFile::open(log, number) {
             // The files were rotated during this loop: this is the same one under its next name.
             Ok(file) if files.iter().any(|known| known.inode == file.inode) => {}
             Ok(file) => files.push(file),
+            // A file that is left out would count as deleted, and its lines would be skipped.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // In the middle of a rotation, the newest file does not exist.
             Err(_) if number == 0 => {}
             Err(_) => break,
@@ -51,7 +56,7 @@ fn open_files(log: &Path) -> Vec<LogFile> {
     }
     files.retain(|file| file.size > 0);
     files.reverse();
-    files
+    Ok(files)
 }
 
 impl LogFile {

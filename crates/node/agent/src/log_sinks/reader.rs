@@ -69,7 +69,14 @@ impl Reader {
         if self.progress.sink != *sink {
             self.progress.sink = sink.clone();
         }
-        let logs = self.logs();
+        let logs = match self.logs() {
+            Ok(logs) => logs,
+            // An empty list would drop all positions, and everything would be sent again.
+            Err(error) => {
+                tracing::warn!(throttled = true, sink = %self.sink, %error, "cannot list the logs to send; retrying");
+                return Batch { is_partial: true, ..Batch::default() };
+            }
+        };
         let progress = &mut self.progress.replicas;
         for (_, position) in progress.extract_if(.., |id, _| !logs.contains_key(id)) {
             self.lost += position.unsent_bytes();
@@ -102,8 +109,8 @@ impl Reader {
     }
 
     /// Returns the newest log of each replica.
-    fn logs(&self) -> BTreeMap<ReplicaId, PathBuf> {
-        let present = self.dirs.known_replicas().unwrap_or_default();
+    fn logs(&self) -> std::io::Result<BTreeMap<ReplicaId, PathBuf>> {
+        let present = self.dirs.known_replicas()?;
         let present: Vec<(ReplicaId, PathBuf)> = present.into_iter().map(|(id, dirs)| (id, dirs.log())).collect();
         // A replica that ends meanwhile is in at least one of the lists, because this one is read later.
         let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::all_log_paths(&self.dirs).collect();
@@ -112,12 +119,17 @@ impl Reader {
                 logs.insert(id, log);
             }
         }
-        logs
+        Ok(logs)
     }
 
     /// Reads lines of one replica into `batch`.
     fn read(&mut self, id: &ReplicaId, max_length: usize, batch: &mut Batch) {
-        let mut files = open_log(&self.dirs, id);
+        let mut files = match open_log(&self.dirs, id) {
+            Ok(files) => files,
+            Err(error) => {
+                return tracing::warn!(throttled = true, replica = %id, %error, "cannot open a log to send it; retrying");
+            }
+        };
         let (place, lost) = self.progress.locate(id, &files);
         self.lost += lost;
         let Some((mut at, mut offset)) = place else {

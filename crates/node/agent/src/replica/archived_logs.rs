@@ -105,8 +105,12 @@ impl ArchivedLogs {
         logs.reverse();
         let mut left = self.limits.bytes.get();
         logs.retain(|log| {
-            let is_kept =
-                now - log.ended <= self.limits.keep_for && trim_to_budget(&log.directory, &mut left).unwrap_or(false);
+            let is_kept = now - log.ended <= self.limits.keep_for
+                && trim_to_budget(&log.directory, &mut left).unwrap_or_else(|error| {
+                    // The next cleanup tries again.
+                    tracing::warn!(throttled = true, %error, "cannot trim the archived log {}", log.directory.display());
+                    true
+                });
             if !is_kept && let Err(error) = remove_tree(&log.directory) {
                 tracing::warn!(%error, "cannot delete the archived log {}", log.directory.display());
             }
