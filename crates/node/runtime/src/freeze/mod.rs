@@ -97,8 +97,14 @@ impl Drop for Freeze {
 /// Thaws a replica if a helper was killed while it had frozen it.
 pub fn thaw_abandoned(replica: &ReplicaDir) {
     if replica.frozen().exists() {
-        if let Ok(processes) = ReplicaProcesses::find(std::slice::from_ref(replica)) {
-            freezer::thaw_all(&processes);
+        match ReplicaProcesses::find(std::slice::from_ref(replica)) {
+            Ok(processes) => freezer::thaw_all(&processes),
+            // The replica has no run.
+            Err(FreezeError::Disturbed) => {}
+            // The marker stays, so that the next agent tries again.
+            Err(error) => {
+                return tracing::error!(%error, "cannot thaw the replica in {}; restart it", replica.root().display());
+            }
         }
         // A marker that stays only causes another thaw.
         let _ = record::delete(&replica.frozen());
