@@ -80,7 +80,8 @@ impl UidAllocator {
     /// Releases the UIDs of services that own no files on this node.
     fn forget_unused(&mut self) {
         let owners = owners(&self.dirs);
-        let replicas = self.dirs.known_replicas().unwrap_or_default();
+        // Without the list, the UID of a running service could go to another one.
+        let Ok(replicas) = self.dirs.known_replicas() else { return };
         let present: BTreeSet<&ServiceName> = replicas.iter().map(|(id, _)| &id.service).collect();
         self.known.retain(|service, number| owners.contains(number) || present.contains(service));
     }
