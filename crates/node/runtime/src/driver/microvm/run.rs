@@ -3,9 +3,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_spec::{Bytes, Vmm, VolumeSource};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -65,7 +67,15 @@ pub(super) async fn run(
         Vmm::Qemu => start_qemu(monitor, &machine, &identity).await?,
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
-    let running = RunningMachine { machine, vmm, network, versions, is_ready: false, stopping_since: None };
+    let running = RunningMachine {
+        machine,
+        vmm,
+        network,
+        versions,
+        failed_update: Arc::default(),
+        is_ready: false,
+        stopping_since: None,
+    };
     let outcome = running.wait_for_exit(monitor, spec.memory).await;
     let _ = delete(firecracker::ROOT_COPY.as_ref());
     outcome
@@ -158,8 +168,14 @@ struct RunningMachine {
     network: NetworkHelpers,
     /// The versions of the files that the guest has.
     versions: Vec<Option<(u64, i64, i64)>>,
+    /// An update that did not reach the guest, and must be repeated.
+    failed_update: Arc<Mutex<Option<FailedUpdate>>>,
     is_ready: bool,
     stopping_since: Option<Instant>,
+}
+
+struct FailedUpdate {
+    signal: Option<Signal>,
 }
 
 impl RunningMachine {
@@ -243,15 +259,26 @@ impl RunningMachine {
     /// Sends the guest its files if they have changed, and then a signal for its program.
     fn update_files(&mut self, signal: Option<Signal>) {
         let versions = file_versions(&self.machine);
-        if versions == self.versions && signal.is_none() {
+        let failed = self.failed_update.lock().take();
+        if versions == self.versions && signal.is_none() && failed.is_none() {
             return;
         }
-        let Ok(files) = archive(&[], &self.machine.files) else { return };
+        let signal = signal.or(failed.and_then(|failed| failed.signal));
+        let Ok(files) = archive(&[], &self.machine.files) else {
+            *self.failed_update.lock() = Some(FailedUpdate { signal });
+            return;
+        };
         self.versions = versions;
         let channel = self.machine.channel.clone();
         let action = GuestAction::Update { signal: signal.map(Signal::as_raw) };
         // A guest with a system of its own need not listen.
-        spawn_blocking(move || client::send(&channel, action, &files));
+        let must_listen = self.machine.guest.program.is_some();
+        let failed_update = Arc::clone(&self.failed_update);
+        spawn_blocking(move || {
+            if client::send(&channel, action, &files).is_err() && must_listen {
+                *failed_update.lock() = Some(FailedUpdate { signal });
+            }
+        });
     }
 
     fn boot_timeout_error(&self, monitor: &Monitor) -> io::Error {
