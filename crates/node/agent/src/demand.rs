@@ -43,8 +43,7 @@ pub(crate) async fn watch_demand(
             update_expiries(&mut expiries, &current, unix_time());
             if !expiries.keys().eq(&sent) {
                 sent = expiries.keys().cloned().collect();
-                // A loop that has exited also closes `sources`, which ends this task.
-                let _ = events.send(AgentEvent::DemandChanged(sent.clone()));
+                AgentEvent::DemandChanged(sent.clone()).send_to(&events);
             }
             tokio::select! {
                 changed = sources.changed() => match changed {

@@ -50,7 +50,7 @@ impl DriverResults {
     /// Returns what is known without running a program. `will_check` is true if [`check_drivers`] follows.
     pub(crate) fn initial(drivers: &Drivers, will_check: bool) -> Self {
         // With the previous agent's results, a restart neither changes the cluster's state again nor keeps replicas away.
-        let previous: NodeInfo = record::read(&results_file(drivers)).ok().flatten().unwrap_or_default();
+        let previous: NodeInfo = record::read_or_warn(&results_file(drivers)).unwrap_or_default();
         let checked = drivers.with_check().filter(|_| will_check).filter_map(|driver| {
             let name = driver.name().parse().ok()?;
             let result = previous.driver_checks.get(&name).cloned().unwrap_or(DriverCheck::Pending);

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
+use icefield_runtime::data::trash::delete_or_warn;
+use icefield_runtime::process::signal_pgid;
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{BootSettings, StorePath, Timestamp};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 
 use super::attempt::{MachineChange, MachineState, PreviousSystem};
@@ -244,7 +246,7 @@ impl Host {
             }
         };
         // A retry of the same step must run again.
-        let _ = fs::remove_file(record);
+        delete_or_warn(&record);
         let printed = fs::read(&log).unwrap_or_default();
         if status.code() == Some(failed_units::EXIT_CODE) {
             return Err(HostError::UnitsFailed(failed_units::parse(&String::from_utf8_lossy(&printed))));
@@ -287,7 +289,7 @@ impl Host {
         let Ok(output) = tokio::time::timeout(limit, child.wait_with_output()).await else {
             if let Some(group) = group {
                 // The child has not been reaped, so its PID cannot have been reused.
-                let _ = kill_process_group(group, Signal::KILL);
+                signal_pgid(group, Signal::KILL);
             }
             orphans::kill_all(input);
             return Err(HostError::TimedOut { program: name_of(command), limit });

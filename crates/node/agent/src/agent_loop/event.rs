@@ -65,6 +65,13 @@ pub(crate) enum AgentEvent {
     LogSinkReported(SinkReport),
 }
 
+impl AgentEvent {
+    /// Reports this event to the loop. If the loop has exited, nobody needs it any more.
+    pub(crate) fn send_to(self, events: &tokio::sync::mpsc::UnboundedSender<Self>) {
+        let _ = events.send(self);
+    }
+}
+
 /// A health check result, tagged with its run ID.
 pub(crate) struct HealthCheckEvent {
     pub(super) id: ReplicaId,

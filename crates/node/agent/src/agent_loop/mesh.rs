@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
-use icefield_runtime::data::{DataDir, access, record};
+use icefield_runtime::data::trash::delete_or_warn;
+use icefield_runtime::data::{DataDir, access};
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
 
@@ -116,8 +116,8 @@ impl AgentLoop {
         if let (true, Ok(program)) = (address_book.is_redirected, self.launcher.drivers.host.tool("nft")) {
             Firewall { program }.remove();
         }
-        let _ = remove_tree(&self.launcher.dirs.mesh());
-        let _ = record::delete(&self.launcher.dirs.mesh_addresses());
+        delete_or_warn(&self.launcher.dirs.mesh());
+        delete_or_warn(&self.launcher.dirs.mesh_addresses());
     }
 
     /// Returns the mesh firewall, if the node supports it.

@@ -29,6 +29,7 @@ use icefield_cgroup::Cgroups;
 use icefield_clock::ClockMonitor;
 use icefield_plan::{Generation, NodeLink};
 use icefield_runtime::data::private;
+use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::driver::shut_down_drivers;
 use icefield_runtime::freeze::thaw_abandoned;
 use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
@@ -428,7 +429,7 @@ impl AgentLoop {
             }
             if !run.spec.once {
                 // The next agent would mistake this exit for a crash. A job keeps its record, so that it does not run again.
-                let _ = std::fs::remove_file(run.dirs.process());
+                delete_or_warn(&run.dirs.process());
             }
         }
         self.remove_mesh();

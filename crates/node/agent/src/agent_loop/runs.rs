@@ -246,8 +246,7 @@ impl Runs {
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {
-                    // Sending fails only if the agent has exited.
-                    let _ = events.send(event(&spec, RunEvent::Started(process.clone())));
+                    event(&spec, RunEvent::Started(process.clone())).send_to(&events);
                     let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
                     RunEvent::Exited(outcome, exit)
                 }

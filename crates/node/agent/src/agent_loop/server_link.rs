@@ -11,7 +11,7 @@ use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
 use icefield_dns::Forward;
 use icefield_plan::GenerationNumber;
 use icefield_runtime::process::boot_id;
-use icefield_runtime::time::{Alarm, Uptime};
+use icefield_runtime::time::{Alarm, Uptime, wait_at_most};
 use icefield_spec::{Revision, ServiceName};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -134,7 +134,7 @@ impl ServerLink {
         let servers = servers.clone();
         self.spawn(task.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
-            let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
+            wait_at_most(std::time::Duration::from_secs(60), servers.connected()).await;
             tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.interval())).await;
         }));
     }

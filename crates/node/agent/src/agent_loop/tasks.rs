@@ -28,8 +28,7 @@ impl Tasks {
         let events = self.events.clone();
         let task = task.in_current_span();
         self.running.spawn(async move {
-            // Sending fails only if the agent has exited.
-            let _ = events.send(task.await);
+            task.await.send_to(&events);
         });
     }
 

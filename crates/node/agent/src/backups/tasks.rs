@@ -177,8 +177,7 @@ impl TaskRun {
     }
 
     fn publish(&self, state: BackupTaskState) {
-        // Sending fails only if the agent has exited.
-        let _ = self.context.events.send(AgentEvent::BackupProgressed(BackupReport { task: self.id, state }));
+        AgentEvent::BackupProgressed(BackupReport { task: self.id, state }).send_to(&self.context.events);
     }
 }
 

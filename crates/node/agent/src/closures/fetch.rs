@@ -6,10 +6,11 @@ use std::time::Duration;
 use icefield_cache::UnpackedPackages;
 use icefield_nix::{Nix, NixConfig, NixError, Sources};
 use icefield_runtime::data::access;
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::StorePath;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::agent_loop::AgentEvent;
 use crate::exchange::Exchange;
@@ -76,10 +77,10 @@ impl ClosureFetcher {
             }
             failures = if failed { failures + 1 } else { 0 };
             if failed {
-                let _ = timeout(retry_delay(self.retry, failures), self.missing.changed()).await;
+                wait_at_most(retry_delay(self.retry, failures), self.missing.changed()).await;
             } else if self.missing.has_changed().is_ok_and(|changed| !changed) {
                 // The agent's loop has not updated the missing closures yet.
-                let _ = timeout(self.retry, self.missing.changed()).await;
+                wait_at_most(self.retry, self.missing.changed()).await;
             }
             sleep(Duration::from_millis(5)).await;
         }

@@ -83,7 +83,7 @@ impl EndpointFiles {
     fn load(&self, path: &Path, service: &ServiceName) -> Option<Revision> {
         // A symlink points to a namespace's file, which describes a different service.
         let found = if path.is_symlink() { Ok(None) } else { record::read::<Vec<Endpoint>>(path) };
-        let real = record::read::<Vec<Endpoint>>(&self.dirs.mesh_endpoints_of(service)).ok().flatten();
+        let real = record::read_or_warn::<Vec<Endpoint>>(&self.dirs.mesh_endpoints_of(service));
         let concerns_mesh = real.is_some() || self.mesh.contains_key(service);
         let found = real.map_or(found, |real| Ok(Some(real)));
         let found = found.unwrap_or_else(|error| {

@@ -166,7 +166,7 @@ pub(crate) fn endpoints(dirs: &DataDir, user: &ServiceName, unit: &Unit) -> BTre
     let services = unit.files.values().flat_map(|file| file.peers());
     let read = |service: ServiceRef| {
         // An unreadable file counts as empty here. `EndpointFiles` replaces it.
-        let known: Vec<Endpoint> = record::read(&dirs.endpoints_of(user, &service)).ok().flatten().unwrap_or_default();
+        let known: Vec<Endpoint> = record::read_or_warn(&dirs.endpoints_of(user, &service)).unwrap_or_default();
         let peer = |endpoint: Endpoint| Peer {
             index: endpoint.index,
             node: endpoint.node,

@@ -57,7 +57,7 @@ impl FloatingIpDir {
             return Err(FloatingIpError::MixedFamilies);
         }
         let file = self.path.join(CONFIG);
-        if record::read::<FloatingIpConfig>(&file).ok().flatten().as_ref() != Some(config) {
+        if record::read_or_warn::<FloatingIpConfig>(&file).as_ref() != Some(config) {
             private::open(dirs, false)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
             record::write(&file, config, Durability::ThisBoot)?;
@@ -79,7 +79,7 @@ impl FloatingIpDir {
 
     /// Returns the report for the servers. The agent's own `error` takes precedence over the supervisor's.
     pub(crate) fn report(&self, error: Option<FloatingIpError>) -> FloatingIpReport {
-        let recorded = || record::read::<Option<String>>(&self.path.join(ERROR)).ok().flatten().flatten();
+        let recorded = || record::read_or_warn::<Option<String>>(&self.path.join(ERROR)).flatten();
         FloatingIpReport {
             address: self.address,
             held: self.path.exists() && is_assigned(self.address).unwrap_or(false),

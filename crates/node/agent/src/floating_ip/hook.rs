@@ -8,7 +8,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use icefield_runtime::process::signal_pgid;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use serde::{Deserialize, Serialize};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,7 +105,7 @@ impl HookProcess {
 
 impl Drop for HookProcess {
     fn drop(&mut self) {
-        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+        signal_pgid(Pid::from_child(&self.child), Signal::KILL);
         let _ = self.child.wait();
     }
 }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use icefield_datapath::Netlink;
+use icefield_runtime::process::{signal_pgid, signal_pid};
 use rustix::net::netdevice::index_to_name;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use super::{FloatingIpConfig, FloatingIpError};
 
@@ -66,12 +67,12 @@ impl Drop for Keepalived {
     fn drop(&mut self) {
         let pid = Pid::from_child(&self.process);
         if self.is_running() {
-            let _ = kill_process(pid, Signal::TERM);
+            signal_pid(pid, Signal::TERM);
         }
         let start = Instant::now();
         while self.is_running() {
             if start.elapsed() > STOP_TIMEOUT {
-                let _ = kill_process_group(pid, Signal::KILL);
+                signal_pgid(pid, Signal::KILL);
             }
             thread::sleep(Duration::from_millis(20));
         }

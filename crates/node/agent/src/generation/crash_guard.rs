@@ -26,7 +26,7 @@ impl CrashGuard {
     /// Reads the record at `path`. Also returns the number of the generation that the last agent crashed on, if it did.
     pub(super) fn open(path: PathBuf) -> (Self, Option<GenerationNumber>) {
         // An unreadable record means nothing, and is replaced.
-        let found = record::read(&path).ok().flatten();
+        let found = record::read_or_warn(&path);
         (Self { path, due: None }, found)
     }
 

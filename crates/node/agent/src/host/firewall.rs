@@ -14,11 +14,12 @@ use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::SERVICE_UIDS;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::Drivers;
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, Protocols};
 use ipnet::Ipv4Net;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::sshd::sshd_ports;
 use crate::agent_loop::AgentEvent;
@@ -156,7 +157,7 @@ pub(crate) struct FirewallReconciler {
 impl FirewallReconciler {
     /// Runs until the agent's loop exits, and reports each change of the table's state to it.
     pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();
+        let saved = record::read_or_warn(&self.peers_file).unwrap_or_default();
         let (peers, known) = watch::channel(saved);
         tokio::select! {
             () = self.poll_peers(peers) => {}
@@ -223,7 +224,7 @@ impl FirewallReconciler {
                     () = table.missing() => {}
                 }
             };
-            let _ = timeout(REFRESH_INTERVAL, changed).await;
+            wait_at_most(REFRESH_INTERVAL, changed).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use icefield_datapath::REPLICA_INTERFACE_PREFIX;
 use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
 use icefield_runtime::driver::Drivers;
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::CLOUD_METADATA_NETWORKS;
 use tokio::task::spawn_blocking;
 
@@ -30,7 +31,7 @@ pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bo
         {
             tracing::warn!(%error, "cannot block the cloud metadata service; services can reach it");
         }
-        let _ = tokio::time::timeout(REFRESH_INTERVAL, table.missing()).await;
+        wait_at_most(REFRESH_INTERVAL, table.missing()).await;
     }
 }
 

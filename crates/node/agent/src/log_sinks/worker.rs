@@ -134,8 +134,7 @@ impl Worker {
     }
 
     fn report(&self, status: LogSinkFailure, is_drained: bool) {
-        // Sending fails only if the agent has exited.
-        let _ = self.events.send(AgentEvent::LogSinkReported(SinkReport { status, is_drained }));
+        AgentEvent::LogSinkReported(SinkReport { status, is_drained }).send_to(&self.events);
     }
 }
 

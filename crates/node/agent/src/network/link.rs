@@ -36,7 +36,7 @@ pub(crate) fn open_link(dirs: &DataDir, address: &Host) -> io::Result<NodeLink> 
     Ok(NodeLink {
         key: Some(public_key(dirs)?),
         user_mode: is_loopback || !geteuid().is_root(),
-        behind_nat: record::read(&nat_file(dirs)).ok().flatten().unwrap_or(false),
+        behind_nat: record::read_or_warn(&nat_file(dirs)).unwrap_or(false),
     })
 }
 
@@ -84,7 +84,7 @@ impl NatDetector {
                 if let Err(error) = record::write(&nat_file(&self.dirs), &self.behind_nat, Durability::PowerLoss) {
                     tracing::warn!(%error, "cannot save the node's reachability");
                 }
-                let _ = events.send(AgentEvent::NatChanged(self.behind_nat));
+                AgentEvent::NatChanged(self.behind_nat).send_to(&events);
             }
             if result == DialBack::SameAddress {
                 return;

@@ -13,12 +13,13 @@ use icefield_plan::{NodeNetwork, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::network::Attachment;
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, ServiceName};
 use parking_lot::RwLock;
 use rustix::net::SocketType;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::link::key_file;
 use super::{NetworkWatcher, NodeDatapath, names};
@@ -106,7 +107,7 @@ impl NetworkReconciler {
         mut hosts: watch::Receiver<BTreeMap<String, IpAddr>>,
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
-        let inbound_endpoints = record::read(&self.inbound_endpoints_file()).ok().flatten().unwrap_or_default();
+        let inbound_endpoints = record::read_or_warn(&self.inbound_endpoints_file()).unwrap_or_default();
         let mut applied = AppliedNetwork { inbound_endpoints, ..AppliedNetwork::default() };
         let mut refresh_at = Instant::now();
         let mut table = TableWatcher::new(icefield_datapath::TABLE);
@@ -136,7 +137,7 @@ impl NetworkReconciler {
                     applied.status.error.get_or_insert(error.to_string());
                 }
                 if applied.status != before {
-                    let _ = events.send(AgentEvent::NetworkChanged(applied.status.clone()));
+                    AgentEvent::NetworkChanged(applied.status.clone()).send_to(&events);
                 }
             }
             tokio::select! {
@@ -261,7 +262,7 @@ async fn resolve_hosts(
         });
         let found: Vec<_> = lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).collect().await;
         addresses.send_replace(found.into_iter().flatten().collect());
-        let _ = timeout(REFRESH_INTERVAL, views.wait_for(|view| host_names(view.as_deref()) != names)).await;
+        wait_at_most(REFRESH_INTERVAL, views.wait_for(|view| host_names(view.as_deref()) != names)).await;
     }
 }
 

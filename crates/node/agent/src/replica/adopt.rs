@@ -6,10 +6,10 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
 use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
-use icefield_runtime::process::{Process, lock_holder};
+use icefield_runtime::process::{Process, lock_holder, signal_pid};
 use icefield_runtime::time::unix_time;
 use icefield_spec::Millis;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 
 use super::supervisor::{kill_orphans, outcome};
 use super::watch::RunWatch;
@@ -130,7 +130,7 @@ fn exited_with(spec: &LaunchSpec, exit_reason: String, exit: Exit) -> InitialSta
 /// Kills a replica of which only the supervisor is known.
 async fn end(id: &ReplicaId, dirs: &ReplicaDir, shim: u32) {
     if let Some(pid) = i32::try_from(shim).ok().and_then(Pid::from_raw) {
-        let _ = kill_process(pid, Signal::KILL);
+        signal_pid(pid, Signal::KILL);
     }
     let started = tokio::time::Instant::now();
     while supervisor(id, dirs) == Some(shim) && started.elapsed() < KILL_TIMEOUT {

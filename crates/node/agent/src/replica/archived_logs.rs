@@ -13,6 +13,7 @@ use std::time::Duration;
 use icefield_api::Heartbeat;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
+use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::data::{DataDir, ReplicaDir, replica_of};
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
@@ -117,7 +118,7 @@ impl ArchivedLogs {
             is_kept
         });
         for log in logs.drain(logs.len().min(Self::MAX_LOGS)..) {
-            let _ = remove_tree(&log.directory);
+            delete_or_warn(&log.directory);
         }
         self.next = (!logs.is_empty()).then_some(at + Self::CLEANUP_INTERVAL);
         let mut seen = BTreeSet::new();

@@ -75,7 +75,7 @@ impl KilledReplica {
 
     /// Returns the replica's main process.
     pub(super) fn process(&self) -> Option<Process> {
-        let record: ProcessRecord = record::read(&self.dirs.process()).ok()??;
+        let record: ProcessRecord = record::read_or_warn(&self.dirs.process())?;
         Some(record.process)
     }
 

@@ -42,7 +42,7 @@ pub(super) fn reclaim_port(dirs: &DataDir, id: &ReplicaId, port: u16, kind: Sock
         return format!("port {port} is in use by another process");
     };
     let has_port = |spec: &LaunchSpec| spec.incarnation.ports.values().any(|used| *used == port);
-    let last_run = record::read::<LaunchSpec>(&dirs.replica(id).run()).ok().flatten();
+    let last_run = record::read_or_warn::<LaunchSpec>(&dirs.replica(id).run());
     match &user.replica {
         Some(thief) if last_run.as_ref().is_some_and(has_port) && !thief.spec.as_ref().is_some_and(has_port) => {
             tracing::warn!(replica = %thief.id, port, owner = %id, "killed a replica that had bound another replica's port");

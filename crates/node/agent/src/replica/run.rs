@@ -8,11 +8,11 @@ use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::launch::{LaunchSpec, Outcome, StopRequest};
-use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number};
+use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number, signal_pid};
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 
 /// One execution of a replica, from its start to its exit.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Run {
     fn signal_supervisor(&self, signal: Signal) {
         let shim = lock_holder(&self.dirs.lock()).ok().flatten();
         if let Some(pid) = shim.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
-            let _ = kill_process(pid, signal);
+            signal_pid(pid, signal);
         }
     }
 

@@ -127,7 +127,7 @@ pub(crate) async fn wait_for_exit(
 
 /// Returns a run's outcome after its supervisor has exited.
 pub(super) fn outcome(dirs: &ReplicaDir, spec: &LaunchSpec, process: &Process) -> (Outcome, Exit) {
-    let started = record::read::<ProcessRecord>(&dirs.process()).ok().flatten().map(|record| record.started_at);
+    let started = record::read_or_warn::<ProcessRecord>(&dirs.process()).map(|record| record.started_at);
     match record::read::<ExitRecord>(&dirs.exit()) {
         Ok(Some(record)) if record.run == spec.run => {
             let took = started.map_or(Millis::default(), |started| record.at - started);

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::{Name, SecretVersion};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -39,7 +40,7 @@ impl SecretFetcher {
                     failures += 1;
                 }
             }
-            let _ = tokio::time::timeout(retry_delay(self.retry, failures), self.missing.changed()).await;
+            wait_at_most(retry_delay(self.retry, failures), self.missing.changed()).await;
             if failures == 0 {
                 continue;
             }

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use icefield_plan::{Generation, GenerationNumber};
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::Name;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -65,7 +66,7 @@ impl GenerationWatcher {
                     }
                     // The next request has this generation's number, once the agent has accepted it. If the agent refuses it, this
                     // pauses.
-                    let _ = tokio::time::timeout(self.timings.retry, self.own.changed()).await;
+                    wait_at_most(self.timings.retry, self.own.changed()).await;
                 }
                 Ok(_) => {
                     failures = 0;

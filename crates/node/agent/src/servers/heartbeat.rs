@@ -199,8 +199,7 @@ impl Heartbeats {
         self.servers.set_leader(reply.leader.as_ref());
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
-            // A loop that has exited also closes the report, which ends this task.
-            let _ = events.send(AgentEvent::HeartbeatAcked(heartbeat));
+            AgentEvent::HeartbeatAcked(heartbeat).send_to(events);
         }
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use icefield_api::{SessionEnd, SessionRequest, TerminalRequest};
 use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, LaunchSpec};
-use icefield_runtime::process::Process;
+use icefield_runtime::process::{Process, signal_pid};
 use parking_lot::Mutex;
 use rustix::fs::{Gid, Mode, OFlags, Uid, fchmod, fchown};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::io::Interest;
 use tokio::process::Child;
@@ -82,7 +82,7 @@ impl Command {
         let signal = if self.streams.has_terminal { Signal::HUP } else { Signal::TERM };
         // The shim has not been reaped, so its PID cannot have been reused.
         if let Some(pid) = self.shim.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
-            let _ = kill_process(pid, signal);
+            signal_pid(pid, signal);
         }
         if tokio::time::timeout(CLEANUP_TIMEOUT, self.shim.wait()).await.is_err() {
             tracing::warn!("timed out waiting for an exec command to exit");

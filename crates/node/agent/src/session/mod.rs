@@ -35,6 +35,7 @@ use hyper_util::service::TowerToHyperService;
 use icefield_api::{ErrorCode, SessionRequest};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
+use icefield_runtime::time::wait_at_most;
 use icefield_spec::ServiceName;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -186,7 +187,7 @@ async fn serve_command(
     tokio::select! {
         () = served.as_mut() => command.end().await,
         () = command.exited() => {
-            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
+            wait_at_most(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }
@@ -210,7 +211,7 @@ async fn serve_volumes(
     tokio::select! {
         () = served.as_mut() => {}
         () = transfer.run() => {
-            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
+            wait_at_most(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }

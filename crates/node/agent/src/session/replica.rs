@@ -35,7 +35,7 @@ impl RunningReplica {
     /// Finds a replica by the records in its directory.
     pub(crate) fn find(dirs: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
         let dirs = dirs.replica(&id);
-        let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
+        let record = record::read_or_warn::<ProcessRecord>(&dirs.process());
         // Some replicas consist only of units that wait for an event, and have no process.
         let process =
             record.map(|record| record.process).filter(|process| process.pid().is_none() || process.is_alive());

@@ -162,7 +162,7 @@ pub(crate) async fn wait_for_exit(
     }
     let outcome = outcome(spec, &show(units).await);
     end(spec, units).await;
-    let started = record::read::<ProcessRecord>(&dirs.process()).ok().flatten().map(|record| record.started_at);
+    let started = record::read_or_warn::<ProcessRecord>(&dirs.process()).map(|record| record.started_at);
     let took = started.map_or(Millis::default(), |started| unix_time() - started);
     let exit = Exit { code: outcome.code(), took: took.min(Millis::MAX) };
     (outcome, exit)
@@ -203,7 +203,7 @@ async fn end(spec: &LaunchSpec, units: &SystemdUnits) {
 
 /// Adopts a replica that runs as units.
 pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdUnits) -> Adopted {
-    let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
+    let record = record::read_or_warn::<ProcessRecord>(&dirs.process());
     let record = record.filter(|record| record.run == spec.run);
     let state = timeout(SHOW_TIMEOUT, show(units)).await.ok();
     if let Some(state) = state.as_ref().filter(|state| state.has_exited()) {
@@ -237,7 +237,7 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
         failures: spec.failures,
         pid: process.pid(),
         ran_for,
-        was_healthy: record::read::<u64>(&dirs.healthy()).ok().flatten() == Some(spec.run),
+        was_healthy: record::read_or_warn::<u64>(&dirs.healthy()) == Some(spec.run),
         once: spec.once,
     };
     let invocation = state.as_ref().and_then(invocation);

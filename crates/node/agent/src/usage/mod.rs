@@ -159,7 +159,7 @@ fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Opti
 
 /// Returns the run and the process of a replica that runs.
 pub(crate) fn running(dirs: &ReplicaDir) -> Option<(LaunchSpec, Process)> {
-    let process = record::read::<ProcessRecord>(&dirs.process()).ok()??.process;
-    let spec = record::read::<LaunchSpec>(&dirs.run()).ok()??;
+    let process = record::read_or_warn::<ProcessRecord>(&dirs.process())?.process;
+    let spec = record::read_or_warn::<LaunchSpec>(&dirs.run())?;
     process.is_alive().then_some((spec, process))
 }

@@ -59,8 +59,7 @@ impl Copies {
         let copy = async move {
             let epoch = desired.epoch;
             let publish = move |state| {
-                // Sending fails only if the agent has exited.
-                let _ = events.send(AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }));
+                AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }).send_to(&events);
             };
             let last = fetch(id, desired, store, security, publish.clone()).await;
             publish(last);

@@ -139,8 +139,7 @@ impl VolumeHolds {
 
     /// Wakes the main loop to recheck the holds and rescan the disk.
     pub(crate) fn notify(&self) {
-        // Sending fails only if the agent has exited.
-        let _ = self.events.send(AgentEvent::VolumesChanged);
+        AgentEvent::VolumesChanged.send_to(&self.events);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, &'static str>> {

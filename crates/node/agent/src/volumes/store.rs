@@ -92,7 +92,7 @@ impl VolumeStore {
     pub(crate) fn inspect(&self, id: VolumeId) -> Option<StoredVolume> {
         let volume = self.dirs.volume(id);
         fs::symlink_metadata(volume.data()).ok().filter(fs::Metadata::is_dir)?;
-        let metadata = record::read::<VolumeMetadata>(&volume.metadata()).ok().flatten();
+        let metadata = record::read_or_warn::<VolumeMetadata>(&volume.metadata());
         Some(StoredVolume { metadata: metadata.filter(|own| own.id == id), mounted: is_mount_point(&volume.data()) })
     }
 

@@ -29,6 +29,19 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RecordError> 
     serde_json::from_slice(&bytes).map(Some).map_err(|source| RecordError::Corrupt { path: path.into(), source })
 }
 
+/// Like [`read`], for a caller that can do without the record. One that is unusable is logged, and counts as missing.
+pub fn read_or_warn<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    read(path).unwrap_or_else(|error| {
+        let error = match error {
+            // The parser's message may quote a secret.
+            RecordError::Corrupt { path, .. } => format!("{} is corrupt", path.display()),
+            other => other.to_string(),
+        };
+        tracing::warn!(throttled = true, error, "ignoring a state file");
+        None
+    })
+}
+
 /// Atomically writes a record to `path`.
 ///
 /// Only the owner may read it: records contain environments, and those may contain secrets.

@@ -59,3 +59,10 @@ pub fn delete_in_background(directories: Vec<PathBuf>) {
         tracing::warn!(%error, "cannot delete directories until the agent restarts");
     }
 }
+
+/// Deletes a file or a small directory at once, if it exists. A failure is only logged.
+pub fn delete_or_warn(path: &Path) {
+    if let Err(error) = remove_tree(path) {
+        tracing::warn!(throttled = true, %error, "cannot delete {}", path.display());
+    }
+}

@@ -73,7 +73,7 @@ impl NodeNamespace {
 
     /// Returns the node's namespace, if it exists.
     pub fn find(dirs: &DataDir) -> Option<Self> {
-        let recorded: Self = record::read(&dirs.network().join(NAMESPACE_RECORD)).ok()??;
+        let recorded: Self = record::read_or_warn(&dirs.network().join(NAMESPACE_RECORD))?;
         recorded.holder.is_alive().then_some(recorded)
     }
 
@@ -133,7 +133,7 @@ impl NodeNamespace {
 
 impl Uplink {
     fn recorded(dirs: &DataDir) -> Option<Self> {
-        record::read(&dirs.network().join(UPLINK_RECORD)).ok().flatten()
+        record::read_or_warn(&dirs.network().join(UPLINK_RECORD))
     }
 }
 

@@ -13,7 +13,7 @@ pub fn signal_group(process: &Process, signal: Signal) {
         // The process has not created its group yet, so it is signalled alone. Any other error means that it has just exited, which is the
         // purpose of the signal anyway.
         if kill_process_group(pid, signal) == Err(rustix::io::Errno::SRCH) {
-            let _ = kill_process(pid, signal);
+            signal_pid(pid, signal);
         }
     }
 }
@@ -23,7 +23,7 @@ pub fn signal_process(process: &Process, signal: Signal) {
     if process.is_alive()
         && let Some(pid) = number(process.pid)
     {
-        let _ = kill_process(pid, signal);
+        signal_pid(pid, signal);
     }
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn signal_threads(process: &Process, signal: Signal) {
     if Process::of(process.pid).is_ok_and(|current| current == *process)
         && let Some(pid) = number(process.pid)
     {
-        let _ = kill_process(pid, signal);
+        signal_pid(pid, signal);
     }
 }
 
@@ -48,11 +48,11 @@ pub(crate) fn signal_descendants(signals: &[Signal]) {
         descendants.iter().map(|entry| entry.group).filter(|group| *group != own_group).collect();
     for signal in signals {
         for group in groups.iter().filter_map(|group| number(*group)) {
-            let _ = kill_process_group(group, *signal);
+            signal_pgid(group, *signal);
         }
         for entry in descendants.iter().filter(|entry| entry.group == own_group) {
             if let Some(pid) = number(entry.pid) {
-                let _ = kill_process(pid, *signal);
+                signal_pid(pid, *signal);
             }
         }
     }
@@ -63,7 +63,7 @@ pub(crate) fn signal_descendants_of(ancestor: Pid, signals: &[Signal]) {
     let descendants = descendants(ancestor.as_raw_nonzero().get().unsigned_abs(), table::all());
     for signal in signals {
         for pid in descendants.iter().filter_map(|entry| number(entry.pid)) {
-            let _ = kill_process(pid, *signal);
+            signal_pid(pid, *signal);
         }
     }
 }
@@ -130,7 +130,7 @@ pub(crate) fn kill_descendants() {
 fn kill(entries: impl Iterator<Item = Entry>) -> usize {
     let mut killed = 0;
     for pid in entries.filter_map(|entry| number(entry.pid)) {
-        let _ = kill_process(pid, Signal::KILL);
+        signal_pid(pid, Signal::KILL);
         killed += 1;
     }
     killed
@@ -138,4 +138,22 @@ fn kill(entries: impl Iterator<Item = Entry>) -> usize {
 
 fn number(pid: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(pid).ok()?)
+}
+
+/// Sends `signal` to `pid`, which may have exited. The caller must know that the PID was not reused.
+pub fn signal_pid(pid: Pid, signal: Signal) {
+    warn_unless_exited(kill_process(pid, signal), pid);
+}
+
+/// Like [`signal_pid`], for the process group with the ID `group`.
+pub fn signal_pgid(group: Pid, signal: Signal) {
+    warn_unless_exited(kill_process_group(group, signal), group);
+}
+
+fn warn_unless_exited(sent: rustix::io::Result<()>, pid: Pid) {
+    if let Err(error) = sent
+        && error != rustix::io::Errno::SRCH
+    {
+        tracing::warn!(throttled = true, pid = pid.as_raw_nonzero().get(), %error, "cannot signal a process");
+    }
 }

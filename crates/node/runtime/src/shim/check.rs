@@ -34,7 +34,7 @@ pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[Os
 /// Moves this process into the cgroups of the unit that systemd runs for a replica, so that its limits hold here, too. A
 /// user's manager may forbid that.
 pub(super) fn join_unit(dirs: &ReplicaDir) {
-    let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
+    let record = record::read_or_warn::<ProcessRecord>(&dirs.process());
     let process = record.map(|record| record.process).filter(Process::is_alive);
     for group in process.and_then(|process| process.pid()).map(groups_of).unwrap_or_default() {
         let _ = std::fs::write(group.join("cgroup.procs"), "0");

@@ -134,7 +134,7 @@ impl RunningProgram<'_> {
 
     /// Returns the agent's request to stop this run, if there is one.
     fn stop_request(&self) -> Option<StopRequest> {
-        let request = record::read::<StopRequest>(&self.dirs.stop()).ok().flatten()?;
+        let request = record::read_or_warn::<StopRequest>(&self.dirs.stop())?;
         Some(request).filter(|request| request.run == self.spec.run)
     }
 

@@ -17,6 +17,7 @@ use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
 use crate::launch::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
+use crate::time::wait_at_most;
 
 /// The grace period of a command.
 const GRACE: Duration = Duration::from_secs(5);
@@ -75,7 +76,7 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         _ = hung_up.recv() => Signal::HUP,
     };
     signal_descendants(&[asked, Signal::CONT]);
-    let _ = tokio::time::timeout(GRACE, ends).await;
+    wait_at_most(GRACE, ends).await;
     Ok(KILLED)
 }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use icefield_plan::{ReplicaId, VolumeId};
 use icefield_runtime::data::DataDir;
+use icefield_runtime::process::signal_pid;
 use icefield_spec::expand_all;
 use rustix::fs::{Mode, fchmod};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
@@ -118,7 +119,7 @@ impl Drop for SessionShim {
     fn drop(&mut self) {
         // A child has an ID only until it is reaped, so its PID cannot have been reused.
         if let Some(pid) = self.0.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
-            let _ = kill_process(pid, Signal::TERM);
+            signal_pid(pid, Signal::TERM);
         }
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
 /// nothing in the container can see it.
 fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("the container has exited");
-    let process = record::read::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).ok().flatten().ok_or_else(gone)?;
+    let process = record::read_or_warn::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).ok_or_else(gone)?;
     let pid = process.pid().ok_or_else(gone)?;
     let users = File::open(format!("/proc/{pid}/ns/user"))?;
     let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;

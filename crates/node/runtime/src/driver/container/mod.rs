@@ -40,6 +40,7 @@ pub(crate) use self::mount_setup::set_up_mounts;
 use self::spec::ContainerSpec;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
+use crate::data::trash::delete_or_warn;
 use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, LaunchSpec, Task, fail, join_monitor_cgroups, take_secret_variables};
 use crate::{Account, StartError};
@@ -137,12 +138,12 @@ impl Driver for ContainerDriver {
             {
                 tracing::warn!(replica = %spec.replica, %error, "cannot remove the container; Podman may keep leftovers");
             }
-            let _ = fs::remove_file(record);
+            delete_or_warn(&record);
         };
         // The marker names the first container, on which all others depend.
         remove(CONTAINER_MARKER_FILE, &["rm", "--depend", "--force", "--ignore", "--time=0"]);
         remove(SECRETS_MARKER_FILE, &["secret", "rm"]);
-        let _ = fs::remove_file(environment::env_file_path(&settings));
+        delete_or_warn(&environment::env_file_path(&settings));
         settings.mounts.clean_up(podman);
     }
 

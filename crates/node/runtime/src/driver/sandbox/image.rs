@@ -12,6 +12,7 @@ use super::tool::check_free_space;
 use super::{Podman, delete, regular_file, run_tool, run_tool_with_disk_guard};
 use crate::StartError;
 use crate::context::Context as _;
+use crate::data::trash::delete_or_warn;
 use crate::driver::exec::expand_variables;
 use crate::driver::{DriverHost, Launch, not_built};
 
@@ -196,7 +197,7 @@ fn tag(name: &str) -> String {
 fn unload(podman: &Podman, name: &str) {
     // This fails while a container uses the image. It is retried later.
     match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
-        Ok(()) => drop(fs::remove_file(podman.directory.join("images").join(name))),
+        Ok(()) => delete_or_warn(&podman.directory.join("images").join(name)),
         Err(error) => tracing::debug!(%error, name, "cannot remove an image; will retry"),
     }
 }

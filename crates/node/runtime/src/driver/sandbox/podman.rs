@@ -100,7 +100,7 @@ impl Podman {
     }
 
     fn recorded(dirs: &DataDir) -> Option<Self> {
-        record::read(&dirs.podman().join("podman.json")).ok().flatten()
+        record::read_or_warn(&dirs.podman().join("podman.json"))
     }
 
     fn set_up(&self) -> io::Result<()> {

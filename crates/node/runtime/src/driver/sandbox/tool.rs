@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use icefield_fs::untrusted::remove_tree;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 
 use crate::context::Context as _;
+use crate::process::signal_pgid;
 
 /// The number of trailing stderr bytes that are kept.
 const MAX_STDERR: usize = 4 << 10;
@@ -70,7 +71,7 @@ fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Resul
         Ok(())
     });
     if waited.is_err() {
-        let _ = kill_process_group(pid, Signal::KILL);
+        signal_pgid(pid, Signal::KILL);
     }
     let status = child.wait()?;
     waited?;
