@@ -59,6 +59,9 @@ impl ConfigWatcher {
     pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<(CurrentTable, JoinHandle<()>)> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
         let events = events.filter(|events| watch(events, files));
+        if events.is_none() {
+            tracing::warn!("cannot watch the routes and endpoints with inotify; polling them instead");
+        }
         let stamp = FileStamp::of(&files.config);
         let config = read_config(&files.config)?;
         let certificates = Arc::new(Certificates::of(&config));

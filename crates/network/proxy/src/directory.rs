@@ -140,5 +140,8 @@ impl ReplicaRegistry {
 }
 
 fn resolve_host(name: &str) -> Option<IpAddr> {
-    Some((name, 0).to_socket_addrs().ok()?.next()?.ip())
+    let found = (name, 0).to_socket_addrs();
+    let found =
+        found.inspect_err(|error| tracing::warn!(throttled = true, name, %error, "cannot resolve a node's host name"));
+    Some(found.ok()?.next()?.ip())
 }

@@ -128,7 +128,7 @@ pub(crate) async fn report_demand(table: CurrentTable) {
             let report = DemandReport { at: Timestamp::from_millis(millis), services };
             let write = move || crate::mesh::write_report(DemandReport::FILE, &report);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-                tracing::warn!(%error, "cannot report requests to the agent, so services will not wake");
+                tracing::warn!(throttled = true, %error, "cannot report requests to the agent, so services will not wake");
             }
             sleep(MIN_REPORT_INTERVAL).await;
         }

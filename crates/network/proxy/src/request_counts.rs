@@ -51,7 +51,7 @@ pub(crate) async fn report() {
         let report = GatewayReport { worker, services };
         let write = move || crate::mesh::write_report(GatewayReport::FILE, &report);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::debug!(%error, "cannot write the request counts for the agent");
+            tracing::warn!(throttled = true, %error, "cannot write the request counts for the agent");
         }
     }
 }

@@ -131,10 +131,16 @@ fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     let load = balancer.pick(&[], Instant::now())?;
     let any: IpAddr =
         if load.0.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(load.0.address).and_then(|()| socket.set_nonblocking(true)).ok()?;
+    let open = || {
+        let socket = std::net::UdpSocket::bind((any, 0))?;
+        socket.connect(load.0.address)?;
+        socket.set_nonblocking(true)?;
+        UdpSocket::from_std(socket)
+    };
+    let socket =
+        open().inspect_err(|error| tracing::warn!(throttled = true, port, %error, "cannot open a UDP session")).ok()?;
     let (is_active, has_failed) = Default::default();
-    Some(Session { socket: UdpSocket::from_std(socket).ok()?, is_active, has_failed, load, _slot: slot })
+    Some(Session { socket, is_active, has_failed, load, _slot: slot })
 }
 
 /// Relays a replica's packets to the client, until the session is idle or the route changes. Returns the client's address.

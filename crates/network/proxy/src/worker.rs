@@ -201,7 +201,10 @@ pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpLi
             // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
             // Usually file descriptor exhaustion, which clears as connections close.
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(error) => {
+                tracing::warn!(throttled = true, %port, %error, "cannot accept connections");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
         }
     }
 }

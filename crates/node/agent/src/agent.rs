@@ -156,7 +156,9 @@ impl Agent {
 
     /// Waits until the agent's main task exits unexpectedly because of a bug. The agent must then be restarted.
     pub async fn failed(&mut self) -> AgentError {
-        let _ = (&mut self.work).await;
+        if let Err(error) = (&mut self.work).await {
+            tracing::error!(%error, "the agent's loop failed; this is a bug in Icefield");
+        }
         AgentError::Failed
     }
 

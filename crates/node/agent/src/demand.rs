@@ -38,6 +38,7 @@ pub(crate) async fn watch_demand(
     let mut sent: Vec<ServiceName> = Vec::new();
     loop {
         let current = sources.borrow_and_update().clone();
+        // Without a watcher, the reports are polled.
         let watcher = if current.is_empty() { None } else { watch_directories(&current).ok() };
         loop {
             update_expiries(&mut expiries, &current, unix_time());

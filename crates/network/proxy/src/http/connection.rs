@@ -106,7 +106,11 @@ pub(crate) async fn serve_tunnel(proxy: Arc<Proxy>, mut tunnel: TlsStream<TcpStr
 
 /// Serves a connection with TLS.
 pub(crate) async fn serve_tls(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot) {
-    let Ok(Ok(stream)) = timeout(FIRST_BYTES_TIMEOUT, proxy.tls.accept(socket)).await else { return };
+    let stream = match timeout(FIRST_BYTES_TIMEOUT, proxy.tls.accept(socket)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return tracing::debug!(%error, "a TLS handshake failed"),
+        Err(_) => return tracing::debug!("a TLS handshake timed out"),
+    };
     let protocol = stream.get_ref().1.alpn_protocol();
     if protocol != Some(ACME_PROTOCOL) {
         let is_http2 = protocol == Some(b"h2");

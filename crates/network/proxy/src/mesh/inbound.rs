@@ -66,10 +66,11 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, handshak
 
 /// Performs the mTLS handshake. Returns the tunnel, and the caller and target unless no replica has the port.
 async fn handshake(proxy: &Proxy, socket: TcpStream) -> Option<(Option<InboundCall>, TlsStream<TcpStream>)> {
-    let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await.ok()?;
+    let failed = |error: &std::io::Error| tracing::debug!(%error, "a mesh handshake failed");
+    let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await.inspect_err(failed).ok()?;
     let (service, number) = icefield_pki::parse_port_name(hello.client_hello().server_name()?)?;
     let identity = Arc::clone(proxy.table().mesh.identity(&service)?);
-    let tunnel = hello.into_stream(Arc::clone(&identity.server)).await.ok()?;
+    let tunnel = hello.into_stream(Arc::clone(&identity.server)).await.inspect_err(failed).ok()?;
     let caller = icefield_pki::service_of(tunnel.get_ref().1.peer_certificates()?.first()?)?;
     let port = identity.local.ports.get(&number).cloned();
     Some((port.map(|port| InboundCall { caller, service, port, number }), tunnel))

@@ -87,7 +87,9 @@ async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut MeshListeners) {
         drop(table);
         if written.as_ref() != Some(&report) {
             written = write(MeshReport::FILE, &report)
-                .inspect_err(|error| tracing::warn!("cannot write the mesh report for the agent: {error}"))
+                .inspect_err(|error| {
+                    tracing::warn!(throttled = true, "cannot write the mesh report for the agent: {error}")
+                })
                 .ok()
                 .map(|()| report);
         }

@@ -58,10 +58,16 @@ impl Identities {
     /// Reads the certificates of `config`.
     pub(crate) fn of(config: &ProxyConfig) -> Self {
         let Some(mesh) = &config.mesh else { return Self::default() };
+        // Certificates are empty until a server has issued them.
         let bundle = Bundle::from_pem(&mesh.authorities).ok();
         let identity = |(name, local): (&ServiceName, &LocalService)| {
-            let bundle = bundle.as_ref()?;
-            let credential = ServiceCredential::from_pem(&local.credential).ok()?;
+            let Some((bundle, credential)) = bundle.as_ref().zip(ServiceCredential::from_pem(&local.credential).ok())
+            else {
+                if !local.credential.is_empty() {
+                    tracing::warn!(throttled = true, service = %name, "ignoring an unusable mesh certificate");
+                }
+                return None;
+            };
             let rules = Revision::of(&(mesh.report_only, &local.allow));
             let client = credential.client_config(bundle);
             let server = credential.server_config(bundle);

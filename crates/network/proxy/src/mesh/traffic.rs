@@ -100,7 +100,7 @@ pub(crate) async fn report_traffic() {
         if !flows.is_empty()
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || super::report::write(Flow::FILE, &flows)).await
         {
-            tracing::debug!(%error, "cannot write the traffic report for the agent");
+            tracing::warn!(throttled = true, %error, "cannot write the traffic report for the agent");
         }
     }
 }

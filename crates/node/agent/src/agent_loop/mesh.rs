@@ -82,7 +82,9 @@ impl AgentLoop {
             Some(address_book) => {
                 address_book.write(&dirs.mesh_addresses());
                 // The proxy watches the directory from its start on.
-                let _ = access::ensure_listable_by_services(&dirs.mesh_endpoints());
+                if let Err(error) = access::ensure_listable_by_services(&dirs.mesh_endpoints()) {
+                    tracing::warn!(%error, "cannot create the directory of the mesh's endpoints");
+                }
             }
             None => self.mesh.state = MeshState::default(),
         }

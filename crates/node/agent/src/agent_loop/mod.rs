@@ -256,6 +256,7 @@ impl AgentLoop {
                     // systemd would stop the replicas last, after the network is already down.
                     Ok(Shutdown::Leave) if is_host_shutting_down().await => self.stopping = true,
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
+                    // The `Agent` was dropped without a shutdown.
                     Err(_) => return None,
                 },
                 () = sleep_until_deadline(&mut alarm, next) => if self.state.is_steady() && self.next_housekeeping().is_none_or(|due| due > self.now()) {
@@ -436,11 +437,13 @@ impl AgentLoop {
         private::clear(&self.launcher.dirs);
         let datapath = Arc::clone(&self.network.datapath);
         let dirs = self.launcher.dirs.clone();
-        let _ = tokio::task::spawn_blocking(move || {
+        let cleanup = tokio::task::spawn_blocking(move || {
             datapath.shut_down();
             shut_down_drivers(&dirs);
-        })
-        .await;
+        });
+        if let Err(error) = cleanup.await {
+            tracing::error!(%error, "cannot clean up the network and the drivers; this is a bug in Icefield");
+        }
     }
 
     /// Shuts down and leaves the replicas for the next agent to adopt. The singletons' lease is extended to cover the restart.

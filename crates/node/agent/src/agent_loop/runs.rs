@@ -301,6 +301,7 @@ impl Runs {
         tasks.spawn(async move {
             let _permit = permit.await;
             if let Some((names, process)) = secrets {
+                // After a panic, the check runs without them and reports its own failure.
                 replica.secrets = spawn_blocking(move || process.variables(&names)).await.unwrap_or_default();
             }
             let mut result = CheckResult::Passed;
@@ -368,7 +369,9 @@ fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
 async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
     if spec.sandbox.is_some() {
         let spec = Arc::clone(spec);
-        let _ = spawn_blocking(move || driver_of(&spec).clean_up(&spec, &dirs)).await;
+        if let Err(error) = spawn_blocking(move || driver_of(&spec).clean_up(&spec, &dirs)).await {
+            tracing::error!(%error, "cannot clean up after a replica; this is a bug in Icefield");
+        }
     }
     for error in mounter.unmount(&spec.mounts).await {
         tracing::warn!(replica = %spec.replica, "{error}");

@@ -34,8 +34,10 @@ impl Tasks {
 
     /// Waits for any task to finish; forever if none is running.
     pub(super) async fn wait_any(&mut self) {
-        if self.running.join_next().await.is_none() {
-            pending().await
+        match self.running.join_next().await {
+            Some(Ok(())) => {}
+            Some(Err(error)) => tracing::error!(%error, "a task of the agent failed; this is a bug in Icefield"),
+            None => pending().await,
         }
     }
 }

@@ -147,7 +147,12 @@ impl Host for ApiHost {
             Some(keyring) => {
                 let member = keyring.member(chain.as_ref()?)?.to_string();
                 if let Err(full) = slot.authenticate(Some(&member)) {
-                    tracing::warn!(member, slots = full.slots, "connection rejected: too many connections");
+                    tracing::warn!(
+                        throttled = true,
+                        member,
+                        slots = full.slots,
+                        "connection rejected: too many connections"
+                    );
                     return None;
                 }
                 member

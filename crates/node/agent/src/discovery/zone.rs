@@ -161,7 +161,7 @@ impl Discovery {
                     has_changes
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot fetch endpoints; using the last known ones");
+                    tracing::warn!(throttled = true, %error, "cannot fetch endpoints; using the last known ones");
                     sleep(retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                     true

@@ -22,10 +22,15 @@ pub(crate) fn proxy_config(
     let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
     let prefix = Acme::secret_prefix(name);
     let issued = values.iter().filter(|(secret, _)| secret.as_str().starts_with(&prefix));
+    let parse = |(secret, value): (&Name, &SecretValue)| {
+        // The parser's message may quote the key.
+        let parsed = serde_json::from_slice(value.reveal());
+        parsed.inspect_err(|_| tracing::warn!(throttled = true, %secret, "ignoring a corrupt ACME certificate")).ok()
+    };
     let config = ProxyConfig {
         gateway: Arc::clone(&planned.gateway),
         secrets: planned.gateway.proxy_secret_names().into_iter().filter_map(text).collect(),
-        issued: issued.filter_map(|(_, value)| serde_json::from_slice(value.reveal()).ok()).collect(),
+        issued: issued.filter_map(parse).collect(),
         on_demand: planned.on_demand.keys().cloned().collect(),
         zone,
         ..ProxyConfig::default()

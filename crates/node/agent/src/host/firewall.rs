@@ -179,7 +179,7 @@ impl FirewallReconciler {
                         }
                     }
                 }
-                Err(error) => tracing::debug!(%error, "cannot get the addresses of the other nodes"),
+                Err(error) => tracing::warn!(throttled = true, %error, "cannot get the addresses of the other nodes"),
             }
             sleep(self.servers.scale_interval(PEER_INTERVAL)).await;
         }
@@ -210,6 +210,11 @@ impl FirewallReconciler {
             };
             let before = state.clone();
             state.error = written.err().map(|error| error.to_string());
+            match &state.error {
+                error if *error == before.error => {}
+                Some(error) => tracing::warn!(error, "cannot apply the firewall rules; retrying"),
+                None => tracing::info!("the firewall rules are applied again"),
+            }
             if state.error.is_none() {
                 state.applied = Some(ports);
                 state.occupied = occupied;

@@ -23,6 +23,7 @@ pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bo
     loop {
         let drivers = Arc::clone(&drivers);
         let written = spawn_blocking(move || nftables::apply(&drivers.host.tool("nft")?, &rules(is_blocked))).await;
+        // A machine without nftables has no table to delete.
         if !is_blocked {
             return;
         }

@@ -38,6 +38,9 @@ pub(crate) async fn maintain_nameserver_entry(
         is_routed = registered == Ok(true);
         let problem = registered.err().map(|error| format!("host processes cannot resolve service names: {error}"));
         if problem != reported {
+            if let Some(problem) = &problem {
+                tracing::warn!("{problem}");
+            }
             reported = problem;
             if events.send(AgentEvent::ResolvConfChanged(reported.clone())).is_err() {
                 return;

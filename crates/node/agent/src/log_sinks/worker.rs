@@ -83,6 +83,7 @@ impl Worker {
                     failures += 1;
                     tracing::debug!(sink = %self.name, "cannot send logs: {reason}");
                     if failures >= Self::REPORT_THRESHOLD {
+                        tracing::warn!(throttled = true, sink = %self.name, "cannot send logs; retrying: {reason}");
                         status.set_failure(Some(reason));
                     }
                     backoff_after(failures).max(delay.unwrap_or_default()).min(Self::MAX_BACKOFF)

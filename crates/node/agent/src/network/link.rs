@@ -48,6 +48,9 @@ fn public_key(dirs: &DataDir) -> io::Result<WireguardKey> {
     let secret = match saved {
         Some(secret) => secret,
         None => {
+            if file.exists() {
+                tracing::warn!("replacing the unusable WireGuard key in {}", file.display());
+            }
             let secret = SecretKey::generate(&mut OsRng);
             icefield_fs::write_private(&file, BASE64.encode(&secret.to_bytes()).as_bytes())?;
             secret

@@ -58,7 +58,7 @@ impl NetworkWatcher {
                 }
                 Ok(Ok(NetworkUpdate::Unchanged)) | Err(_) => {}
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot fetch the cluster network; using the last known one");
+                    tracing::warn!(throttled = true, %error, "cannot fetch the cluster network; using the last known one");
                     sleep(retry_delay(self.retry, failures)).await;
                     failures = failures.saturating_add(1);
                 }

@@ -10,6 +10,7 @@ const MAX_ATTEMPTS: usize = 10;
 /// Keeps the output of `id`, but not its working directory. Deletes the directories of the job's oldest attempts.
 pub(super) fn retain_attempt_logs(dirs: &DataDir, id: &ReplicaId) {
     trash::discard_writable(dirs, id);
+    // If they cannot be listed, the next attempt deletes them.
     let known = dirs.known_replicas().unwrap_or_default();
     let same: Vec<_> = known.into_iter().filter(|(other, _)| other.service == id.service).collect();
     let over = same.len().saturating_sub(MAX_ATTEMPTS);

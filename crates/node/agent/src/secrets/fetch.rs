@@ -36,7 +36,7 @@ impl SecretFetcher {
                     failures = if complete { 0 } else { failures + 1 };
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot fetch secrets");
+                    tracing::warn!(throttled = true, %error, "cannot fetch secrets; retrying");
                     failures += 1;
                 }
             }

@@ -77,7 +77,7 @@ impl GenerationWatcher {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot fetch the generation");
+                    tracing::warn!(throttled = true, %error, "cannot fetch the generation; retrying");
                     self.delay(own, retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                 }

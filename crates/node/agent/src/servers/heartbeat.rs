@@ -266,7 +266,14 @@ impl Heartbeats {
     }
 
     async fn send_last(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
-        timeout(Self::FINAL_HEARTBEAT_TIMEOUT, self.servers.client().heartbeat(&self.node, &heartbeat)).await.ok()?.ok()
+        let client = self.servers.client();
+        let error = match timeout(Self::FINAL_HEARTBEAT_TIMEOUT, client.heartbeat(&self.node, &heartbeat)).await {
+            Ok(Ok(reply)) => return Some(reply),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(error, "cannot tell the servers that this agent exits; the node's lease may expire");
+        None
     }
 
     fn heartbeat(&self, report: &Report, disk: Option<FullDisk>, number: u64) -> Heartbeat {

@@ -67,7 +67,11 @@ impl VolumeLimit {
             Ok(used) => used.saturating_sub(self.size.get()),
             // Directories that are too deep to measure could hide any amount.
             Err(error) if error.kind() == ErrorKind::QuotaExceeded => u64::MAX,
-            Err(_) => 0,
+            Err(error) => {
+                let directory = self.directory.display();
+                tracing::warn!(throttled = true, %error, "cannot measure {directory}, so its size limit is not enforced");
+                0
+            }
         }
     }
 }
@@ -101,6 +105,7 @@ pub(crate) async fn watch_limits(
     let mut was_disk_low = false;
     let mut measured = Vec::new();
     loop {
+        // Each `?` ends the task: the agent's loop has exited, or a panic was printed.
         let current = limits.wait_for(|limits| !limits.is_empty() || !measured.is_empty()).await.ok()?.clone();
         let disk = dirs.volumes();
         let free = spawn_blocking(move || free_bytes_if_under_pressure(&disk)).await.ok()?;

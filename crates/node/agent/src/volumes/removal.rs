@@ -56,6 +56,7 @@ pub(crate) enum RemovalError {
 
 /// Deletes the files of removed volumes in a separate thread, including those that a previous agent did not finish.
 pub(crate) fn delete_removed(dirs: &DataDir) {
+    // The directory exists only after the first removal.
     let Ok(removed) = fs::read_dir(dirs.removed_volumes()) else { return };
     trash::delete_in_background(removed.flatten().map(|entry| entry.path()).collect());
 }

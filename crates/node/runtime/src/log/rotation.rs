@@ -148,10 +148,14 @@ pub fn copy_truncate(path: &Path, limits: LogLimits) {
         }
         if last > 0 {
             let copy = rotated(path, 1);
-            let _ = copy_start(path, &copy).and_then(|_| copy_times(path, &copy));
+            if let Err(error) = copy_start(path, &copy).and_then(|_| copy_times(path, &copy)) {
+                tracing::warn!(throttled = true, %error, "cannot rotate {}; dropping its output", path.display());
+            }
         }
         // Losing old output is better than growing without limit.
-        let _ = nonblocking().write(true).truncate(true).open(path);
+        if let Err(error) = nonblocking().write(true).truncate(true).open(path) {
+            tracing::warn!(throttled = true, %error, "cannot truncate {}, so it keeps growing", path.display());
+        }
     }
     record_time(path, unix_time());
 }

@@ -126,6 +126,7 @@ impl Driver for ContainerDriver {
         let podman = &settings.podman;
         let remove = |record: &str, words: &[&str]| {
             let record = dirs.root().join(record);
+            // Without a marker, nothing was created.
             let Ok(names) = fs::read_to_string(&record) else { return };
             let run = || run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT);
             // Podman fails if a container exits while it is being removed; a retry then succeeds.
