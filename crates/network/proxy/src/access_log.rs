@@ -41,6 +41,7 @@ impl AccessLog {
         if waiting.text.len() > CAPACITY {
             waiting.lost += 1;
         } else {
+            // Writing to a string cannot fail.
             let _ = writeln!(waiting.text, "{line}");
         }
     }

@@ -111,6 +111,7 @@ impl Certificates {
 
 /// Returns a self-signed certificate for `names`, reusing the saved one if it covers them all.
 fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
+    // A missing or corrupt certificate is replaced.
     let saved = fs::read_to_string(SELF_SIGNED_CERT_FILE).ok().and_then(|pem| SiteCertificate::from_pem(&pem).ok());
     if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {
         return Some(saved.key);

@@ -113,6 +113,7 @@ pub(crate) fn set_tcp_options(socket: impl std::os::fd::AsFd) -> Result<(), Errn
 
 /// Lets the peer stop reading indefinitely, as it could without a proxy.
 pub(crate) fn allow_backpressure(socket: &tokio::net::TcpStream) {
+    // This fails only for a connection that is gone.
     let _ = sockopt::set_tcp_user_timeout(socket, 0);
 }
 

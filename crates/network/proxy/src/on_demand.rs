@@ -132,6 +132,7 @@ pub(crate) async fn report_demand(table: CurrentTable) {
             }
             sleep(MIN_REPORT_INTERVAL).await;
         }
+        // A timeout starts the next periodic report.
         let _ = timeout(DemandReport::INTERVAL.duration(), NEW_DEMAND.notified()).await;
     }
 }

@@ -100,6 +100,7 @@ impl Replica {
         let is_there =
             |result: io::Result<_>| result.err().is_none_or(|error| error.kind() != io::ErrorKind::HostUnreachable);
         if !answer.is_ok_and(is_there) {
+            // It may be set already.
             let _ = self.node_down.set(());
         }
     }

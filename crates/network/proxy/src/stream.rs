@@ -59,6 +59,7 @@ async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, Tcp
     {
         match load.0.connect().await {
             Ok(socket) => return Some((load, socket)),
+            // `connect` has ejected the replica, and logged why.
             Err(_) => tried.push(load.0.address),
         }
     }
@@ -99,6 +100,7 @@ pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket)
             }
             received = front.recv_from(&mut packet) => match received {
                 Ok(received) => received,
+                // An error concerns only one packet.
                 Err(_) => continue,
             },
         };
@@ -183,6 +185,7 @@ fn forward_reply(session: &Session, front: &UdpSocket, client: SocketAddr) -> io
     match session.socket.try_recv(&mut packet) {
         Ok(length) => {
             session.is_active.store(true, Relaxed);
+            // A packet that cannot be sent at once is dropped, as a router would do.
             let _ = rustix::net::sendto(front, &packet[..length], rustix::net::SendFlags::DONTWAIT, &client);
             Ok(())
         }

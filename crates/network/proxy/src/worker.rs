@@ -89,6 +89,7 @@ impl Proxy {
 
     /// Waits until the worker starts draining.
     pub(crate) async fn until_draining(&self) {
+        // This fails only without a sender, and `self` has one.
         let _ = self.draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 }
@@ -162,6 +163,7 @@ async fn serve(
     tokio::spawn(send_heartbeats(Arc::clone(proxy), config_watcher));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
+        // An error means that the supervisor is gone, which calls for draining, too.
         let _ = handover::wait(io::stdin());
         retired.draining.send_replace(true);
     })?;

@@ -26,6 +26,7 @@ pub(crate) struct WorkerCrashes {
 impl WorkerCrashes {
     /// Reads the crashes that the previous supervisor has saved, if any.
     pub(crate) fn load() -> Self {
+        // Without a usable file, the count starts at zero.
         fs::read(FILE).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
     }
 

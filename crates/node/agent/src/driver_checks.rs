@@ -155,6 +155,7 @@ async fn with_version(host: &DriverHost, name: &str) -> String {
     let mut command = tokio::process::Command::new(name);
     command.arg(if name == "restic" { "version" } else { "--version" });
     command.env_clear().env("PATH", &host.tool_path).stdin(Stdio::null()).kill_on_drop(true);
+    // The version is only for display.
     let output = timeout(VERSION_TIMEOUT, command.output()).await.ok().and_then(Result::ok);
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     let mut words = text.split_whitespace().map(|word| word.trim_start_matches('v'));

@@ -9,7 +9,7 @@
 //! - **log sink**: a destination outside the cluster that gets the output of replicas.
 //! - **activation**: the switch of a node to another NixOS system, and back if the new one fails.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::unused_result_ok))]
 
 mod activation;
 mod agent;

@@ -6,7 +6,7 @@
 //!
 //! Modules depend on each other in one direction: `shim` → `driver` → `guest` → `launch` → `data`.
 
-#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::unused_result_ok))]
 
 mod account;
 pub mod accounts;

@@ -157,6 +157,7 @@ impl Drop for Http1Connection {
         if !self.is_end_stream()
             && let Some(abandon) = self.abandon.take()
         {
+            // The connection may have closed already.
             let _ = abandon.send(());
         }
     }

@@ -93,6 +93,7 @@ impl Http2Connection {
         // The connection closes when its sender is dropped, so its own task must not keep that.
         let weak = Arc::downgrade(&shared);
         tokio::spawn(async move {
+            // Errors reach the callers through their responses.
             let _ = poll_fn(|context| {
                 if let Some(shared) = weak.upgrade() {
                     shared.limit.store(connection.current_max_send_streams(), Relaxed);

@@ -28,6 +28,7 @@ pub(super) async fn respond(
     {
         // The caller may have discovered the first replica just before the proxy did.
         let listed = connection.proxy.table.until(|table| table.mesh.replicas_at(target).map(drop));
+        // After a timeout, the lookup below rejects the request.
         let _ = Box::pin(tokio::time::timeout(CONFIG_LAG_TIMEOUT / 4, listed)).await;
         table = connection.proxy.table();
     }

@@ -51,6 +51,7 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, handshak
         }
         return;
     }
+    // `connect` logs its failure.
     let socket = if let Some(load) = &load { load.0.connect().await.ok() } else { None };
     let Some(mut socket) = socket else { return reject(tunnel, UNREACHABLE).await };
     allow_backpressure(&socket);

@@ -73,11 +73,13 @@ pub(super) async fn relay(
         () = until => false,
     };
     if is_complete {
+        // This fails only for a connection that is gone.
         let _ = sockopt::set_socket_linger(program, None);
     }
 }
 
 /// Makes closing the socket send a TCP reset, so that the application cannot mistake a truncated stream for a complete one.
 pub(super) fn reset(socket: &TcpStream) {
+    // This fails only for a connection that is gone.
     let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }

@@ -205,6 +205,7 @@ impl Attempt {
                     self.fail(reason);
                 }
             }
+            // The controller has logged the error.
             (_, Err(_)) => self.tries += 1,
             (_, Ok(())) => {}
         }

@@ -96,6 +96,7 @@ impl Host {
     }
 
     pub(super) fn clock(&self) -> Clock {
+        // The kernel always has this file.
         let boot = fs::read_to_string(&self.config.boot_id).unwrap_or_default();
         Clock { wall: unix_time(), boot: boot.trim().to_owned(), uptime: Uptime::now() }
     }
@@ -228,6 +229,7 @@ impl Host {
         let switch = [format!("{path}/bin/switch-to-configuration"), how.into()];
         let log = self.data.join(log);
         let record = self.data.join("activation-status");
+        // There is no record unless the switch has ended.
         let recorded = fs::read_to_string(&record).unwrap_or_default();
         let status = match recorded.trim().strip_prefix(id).and_then(|code| code.trim().parse::<u8>().ok()) {
             Some(code) => ExitStatus::from_raw(i32::from(code) << 8),
@@ -247,6 +249,7 @@ impl Host {
         };
         // A retry of the same step must run again.
         delete_or_warn(&record);
+        // The status decides. The output only adds detail.
         let printed = fs::read(&log).unwrap_or_default();
         if status.code() == Some(failed_units::EXIT_CODE) {
             return Err(HostError::UnitsFailed(failed_units::parse(&String::from_utf8_lossy(&printed))));

@@ -15,6 +15,7 @@ pub(super) fn kill_all(lock: &Path) {
         if let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
             && reads(pid, lock)
         {
+            // It may have just exited.
             let _ = pidfd_send_signal(&process, Signal::KILL);
         }
     }

@@ -44,6 +44,7 @@ impl KnownServers {
             Some(last) if last.0.elapsed() < Self::MIN_LOOKUP_INTERVAL => last,
             outdated => {
                 let result = DiscoveryResult::of_all(&self.keyring, &known, &self.configured).await;
+                // If no server responds, the unknown peer is rejected.
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))
             }
         };

@@ -66,6 +66,7 @@ async fn fetch_credentials(run: &TaskRun) -> Result<RepositoryCredentials, Backu
         let client = run.context.servers.connected().await;
         match client.call(GetTaskCredentials, [&run.context.node, &run.task.repository], &()).await {
             Ok(credentials) => return Ok(credentials),
+            // Only the last error is reported.
             Err(_) if start.elapsed() < CREDENTIALS_TIMEOUT => sleep(RETRY_DELAY).await,
             Err(error) => {
                 let cause = if error.is_transient() { BackupCause::Interrupted } else { BackupCause::AccessDenied };

@@ -166,6 +166,7 @@ impl Discovery {
                     failures = failures.saturating_add(1);
                     true
                 }
+                // The request has timed out.
                 Err(_) => {
                     servers.fail_over();
                     true

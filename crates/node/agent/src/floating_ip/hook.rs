@@ -106,6 +106,7 @@ impl HookProcess {
 impl Drop for HookProcess {
     fn drop(&mut self) {
         signal_pgid(Pid::from_child(&self.child), Signal::KILL);
+        // This only reaps it.
         let _ = self.child.wait();
     }
 }

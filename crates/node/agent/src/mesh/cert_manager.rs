@@ -260,6 +260,7 @@ impl MeshCertManager {
 impl CertManagerState {
     /// Loads the certificates of the previous agent, so that a restart works without a server.
     fn resumed(dirs: &DataDir, trust: Option<Revision>) -> Self {
+        // Without a usable file, the servers issue new ones.
         let text = fs::read(dirs.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
         let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
             return Self::default();
@@ -274,6 +275,7 @@ impl CertManagerState {
 
 /// Reads a file that the proxy has written. Its content is untrusted.
 pub(crate) fn read_from_proxy<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+    // The proxy may not have written it yet. Callers poll.
     let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
     serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()
 }

@@ -13,6 +13,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Measures the RTT to `peer` with TCP handshakes. The peer's kernel completes them, so agent load does not skew the result and no extra
 /// port is needed. It blocks.
 pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
+    // A peer that cannot be reached has no round trip time.
     let address = peer.to_socket_addrs().ok()?.next()?;
     let trip = |_| {
         std::thread::sleep(PROBE_INTERVAL);

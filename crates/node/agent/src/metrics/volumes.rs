@@ -53,6 +53,7 @@ impl VolumeUsage {
 }
 
 fn measure(directory: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
+    // A volume that cannot be measured has no sample.
     let disk = statvfs(directory).ok()?;
     Some(VolumeCounters {
         used: disk_usage(directory, MEASURE_TIMEOUT).ok()?,

@@ -56,6 +56,7 @@ impl NetworkWatcher {
                     known = Some(cursor);
                     views.send_replace(Some(network.into()));
                 }
+                // After a timeout, the request is repeated.
                 Ok(Ok(NetworkUpdate::Unchanged)) | Err(_) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(throttled = true, %error, "cannot fetch the cluster network; using the last known one");

@@ -64,6 +64,7 @@ impl PortHolder {
     fn find(dirs: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
         let process = PortUser::find(port, kind)?;
         let pid_with_ancestors = pid_with_ancestors(process.pid);
+        // Without the list, the process counts as foreign, and is not killed.
         let known = dirs.known_replicas().unwrap_or_default();
         let replica = known.into_iter().map(|(id, dirs)| KilledReplica::open(id, dirs)).find(|replica| {
             let main = replica.process().filter(Process::is_alive).and_then(|process| process.pid());

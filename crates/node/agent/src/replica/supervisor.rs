@@ -81,6 +81,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
         Ok("") => return Err(fail("the supervisor exited without output".into())),
         Ok(message) => return Err(fail(message.to_owned())),
         Err(_) => {
+            // It may have exited already.
             let _ = child.kill().await;
             return Err(fail("timed out".into()));
         }
@@ -88,6 +89,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
     match record::read::<ProcessRecord>(&dirs.process()) {
         Ok(Some(record)) if record.run == run => Ok((record.process, RunWatch::Own(child))),
         other => {
+            // It may have exited already.
             let _ = child.kill().await;
             let reason = other
                 .err()

@@ -251,6 +251,7 @@ async fn write_archive(State(client): State<Arc<TransferState>>, body: Body) -> 
         Ok(_) => StatusCode::NO_CONTENT,
         // The reader reports why it stopped.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => StatusCode::GONE,
+        // The client is gone. Closing the archive would make a truncated one look complete.
         Err(_) => std::future::pending().await,
     }
 }

@@ -97,6 +97,7 @@ impl RunCache {
     pub(crate) fn measure(&self, dirs: &DataDir, max_age: Duration) -> BTreeMap<ReplicaId, ReplicaMeasurement> {
         let mut runs = self.0.lock();
         let mut before = std::mem::take(&mut *runs);
+        // What cannot be read is missing from this measurement only.
         for (replica, dirs) in dirs.known_replicas().unwrap_or_default() {
             // A run of systemd's may have no process, or get another one.
             let known = before.remove(&replica).filter(|run| run.spec.units.is_none() && run.process.is_alive());

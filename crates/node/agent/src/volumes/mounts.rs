@@ -99,6 +99,7 @@ impl Mounter {
         let Some(image) = RbdImage::of(&self.tools, &mount.source) else { return Ok(()) };
         // This detaches copies of the mount in private mount namespaces, which would keep the device busy.
         let mount_point = mount.target.clone();
+        // If it fails, `unmap` reports the busy device.
         let _ = spawn_blocking(move || fs::remove_dir(mount_point)).await;
         image.unmap().await.map_err(failed)
     }

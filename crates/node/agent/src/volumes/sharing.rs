@@ -69,6 +69,7 @@ fn share(file: &Handle, ids: ContainerIds) -> io::Result<()> {
 impl Acl {
     /// Reads the access ACL of a file, or derives it from the mode.
     fn read(file: &Handle) -> io::Result<Self> {
+        // Most files have none, and some file systems cannot have one.
         let Ok(size) = getxattr_query(file.proc_path(), ACCESS_ACL) else {
             let entry = |tag, shift: u32| ((tag, NO_ID), (file.metadata().mode() >> shift & 0o7) as u8);
             return Ok(Self([entry(OWNER, 6), entry(OWNING_GROUP, 3), entry(OTHERS, 0)].into()));

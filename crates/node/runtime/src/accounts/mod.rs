@@ -163,6 +163,7 @@ impl Accounts {
             Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
             None => {
                 let mut uids = self.uids.lock();
+                // The start of the replica reports the same error.
                 uids.of(service, &passwd).ok()
             }
         }
@@ -175,6 +176,7 @@ impl Accounts {
         if is_container && unit.run.has_own_network() {
             None
         } else if is_container && unit.user.is_none() {
+            // The start of the replica reports the same error.
             Some(ContainerIds::of(&self.dirs, service.namespace()).ok()?.first)
         } else {
             self.user_of(service, unit)

@@ -22,6 +22,7 @@ pub(crate) fn freeze_main(limit: &str, directories: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(hold(&replicas, deadline)));
     for replica in &replicas {
+        // A marker that stays only causes another thaw.
         let _ = fs::remove_file(replica.frozen());
     }
     report(&result);

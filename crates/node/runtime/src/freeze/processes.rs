@@ -80,6 +80,7 @@ impl ReplicaProcesses {
 fn members_of(groups: &[PathBuf]) -> BTreeSet<u32> {
     let mut members = BTreeSet::new();
     for group in groups.iter().flat_map(|group| cgroups_with_descendants(std::slice::from_ref(group))) {
+        // A cgroup that was removed meanwhile has no members.
         let pids = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
         members.extend(pids.lines().filter_map(|pid| pid.parse::<u32>().ok()));
     }

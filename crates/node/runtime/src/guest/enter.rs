@@ -20,6 +20,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
     let spec = read_spec()?;
     setsid()?;
+    // The task also runs with the inherited score.
     let _ = fs::write("/proc/self/oom_score_adj", "0");
     if io::stdin().is_terminal() {
         ioctl_tiocsctty(io::stdin())?;

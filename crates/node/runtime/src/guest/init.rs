@@ -74,6 +74,7 @@ fn run_program() -> io::Result<GuestMessage> {
     let status = child.wait()?;
     // As in a container, nothing outlives the first process.
     signal_all(Signal::KILL);
+    // The exit status must be reported even if output was lost.
     let _ = copying.join();
     rustix::fs::sync();
     let has_killed = |line: &str| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0");
@@ -144,11 +145,13 @@ fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let root = Path::new(IMAGE_MOUNT_POINT);
     create_directory(root)?;
     mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount the container image")?;
+    // It is gone after the first boot, and stays if it has files.
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
     let _ = mount_pseudo_fs("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
     mount_pseudo_fs("tmpfs", "/dev/shm".as_ref(), c"mode=1777")?;
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
+        // An initrd may have created it.
         let _ = symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name));
     }
     for directory in ["/dev", "/proc", "/sys", CONFIG_DIR] {

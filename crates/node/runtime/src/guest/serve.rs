@@ -112,6 +112,7 @@ impl Shared {
 
     fn signal(&self, signal: Signal) {
         if let Some(program) = self.program.get() {
+            // It may have just exited.
             let _ = kill_process(*program, signal);
         }
     }
@@ -142,6 +143,7 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
         thread::Builder::new().spawn(move || {
             let mut buffer = vec![0; CHUNK_SIZE];
             while let Ok(length @ 1..) = output.read(&mut buffer) {
+                // Nobody receives these after the wait for output has timed out.
                 let _ = progress.send(true);
                 send(frame(buffer[..length].to_vec()))?;
                 let _ = progress.send(false);
@@ -156,12 +158,14 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     thread::Builder::new().spawn(move || {
         receive(receiver, streams.input);
         if *may_kill.lock() {
+            // It may have just exited, or may not have its own group yet.
             let _ = kill_process_group(group, Signal::KILL);
             let _ = kill_process(group, Signal::KILL);
         }
     })?;
     let status = child.wait()?;
     *is_running.lock() = false;
+    // The group is usually empty by now.
     let _ = kill_process_group(group, Signal::KILL);
     await_output(&copied);
     let status = status.code().or(status.signal().map(|signal| 128 + signal));

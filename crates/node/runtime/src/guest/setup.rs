@@ -26,6 +26,7 @@ pub(super) fn set_up_system() -> io::Result<()> {
     let spec = set_up_identity()?;
     // A system that has a link there manages the file itself.
     if !Path::new("/etc/resolv.conf").is_symlink() {
+        // A system with a read-only `/etc` must boot, too.
         let _ = fs::copy(format!("{CONFIG_DIR}/resolv.conf"), "/etc/resolv.conf");
     }
     spec.disks.iter().try_for_each(|disk| mount_disk(disk, None))

@@ -32,5 +32,6 @@ pub(crate) fn unpack(path: &Path) -> i32 {
 }
 
 fn print_error(line: &str) {
+    // There is nowhere else to report a failure.
     let _ = writeln!(io::stderr(), "{line}");
 }

@@ -8,6 +8,7 @@ pub(crate) const EXIT_INTERNAL_ERROR: i32 = 70;
 
 /// Prints the reason why a program was not executed, and returns the exit status for that.
 pub(crate) fn fail(error: &dyn std::fmt::Display) -> i32 {
+    // There is nowhere else to report a failure.
     let _ = writeln!(io::stderr(), "{error}");
     EXIT_EXEC_FAILED
 }

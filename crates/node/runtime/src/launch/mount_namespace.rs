@@ -58,6 +58,7 @@ pub(super) fn set_up_mount_namespace(spec: &LaunchSpec, dirs: &ReplicaDir) -> Re
         mount_private_tmp(spec, dirs).map_err(failed("a private /tmp"))?;
     }
     if let Some(names) = names {
+        // The machine may lack these files. The replica's user then only has no name.
         let _ = mount_passwd(names);
     }
     if exec_context.read_only_root {

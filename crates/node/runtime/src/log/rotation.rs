@@ -144,6 +144,7 @@ pub fn copy_truncate(path: &Path, limits: LogLimits) {
     if std::fs::metadata(path).is_ok_and(|data| data.len() > limits.file_bytes.max(1)) {
         let last = limits.files.max(1) - 1;
         for number in (1..last).rev() {
+            // Older files do not exist before the first rotations.
             let _ = move_file(path, number);
         }
         if last > 0 {

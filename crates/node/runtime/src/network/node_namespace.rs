@@ -258,6 +258,7 @@ pub(super) fn start_uplink(dirs: &DataDir, udp: &str) -> io::Result<()> {
     };
     let configured = configure();
     if configured.is_err() {
+        // It may have exited already.
         let _ = child.kill();
     }
     configured

@@ -102,6 +102,7 @@ fn spawn_forwarder(forward: Forward, socket: OwnedFd) -> io::Result<JoinHandle<(
 
 async fn forward_connections(listener: TcpListener, to: SocketAddr) {
     loop {
+        // Usually file descriptor exhaustion, which clears as connections close.
         let Ok((client, _)) = listener.accept().await else {
             sleep(RETRY_INTERVAL).await;
             continue;
@@ -140,6 +141,7 @@ impl Flow {
         let listener = Arc::clone(listener);
         let responses = tokio::spawn(async move {
             while let Some((datagram, _)) = receive(&receiver).await {
+                // UDP may lose datagrams.
                 let _ = listener.send_to(&datagram, client).await;
             }
         });

@@ -41,6 +41,7 @@ pub(super) fn start(command: &mut Command, node: &NodeNamespace, namespace: &Pat
     // It responds only when the interface exists.
     while request(&json!({"execute": "list_hostfwd"})).is_err() {
         if started.elapsed() > TIMEOUT || child.try_wait()?.is_some() {
+            // It may have exited already.
             let _ = child.kill();
             let errors = io::read_to_string(child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?)?;
             let reason = errors.lines().find(|line| !line.starts_with("WARNING")).unwrap_or("timed out");

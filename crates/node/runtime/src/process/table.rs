@@ -59,7 +59,10 @@ impl Entry {
 
 /// Returns all processes in no particular order. Those that exit meanwhile are omitted.
 pub(crate) fn all() -> Vec<Entry> {
-    let Ok(directory) = std::fs::read_dir("/proc") else { return Vec::new() };
+    let directory = std::fs::read_dir("/proc");
+    let directory =
+        directory.inspect_err(|error| tracing::warn!(throttled = true, %error, "cannot list the processes"));
+    let Ok(directory) = directory else { return Vec::new() };
     let pids = directory.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter_map(|pid| Entry::read(pid).ok()).collect()
 }

@@ -41,6 +41,7 @@ impl Fence {
     }
 
     fn update(&mut self) {
+        // A deadline that cannot be read is not extended, which is the safe side.
         self.until = self.until.max(read(&self.path).unwrap_or_default());
     }
 }

@@ -194,6 +194,7 @@ fn reap(program: Pid) -> (Option<WaitStatus>, bool) {
             Ok(Some((pid, exited))) if pid == program => status = Some(exited),
             Ok(Some(_)) => {}
             Ok(None) => return (status, false),
+            // No children are left.
             Err(_) => return (status, true),
         }
     }

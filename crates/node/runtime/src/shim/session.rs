@@ -34,6 +34,7 @@ pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), agent, words)));
     kill_orphans(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
+        // There is nowhere else to report a failure.
         let _ = writeln!(io::stderr(), "{error}");
         EXIT_INTERNAL_ERROR
     })
@@ -88,6 +89,7 @@ fn watch(pid: Option<u32>) -> io::Result<Option<AsyncFd<OwnedFd>>> {
 async fn exited(process: Option<AsyncFd<OwnedFd>>) {
     match process {
         Some(process) => {
+            // An error means that the runtime is shutting down.
             let _ = process.readable().await;
         }
         None => pending().await,
@@ -98,6 +100,7 @@ async fn exited(process: Option<AsyncFd<OwnedFd>>) {
 pub(super) fn take_terminal() -> Result<(), i32> {
     let taken = setsid().and_then(|_| ioctl_tiocsctty(io::stdin()));
     taken.map_err(|error| {
+        // There is nowhere else to report a failure.
         let _ = writeln!(io::stderr(), "cannot use the terminal: {error}");
         EXIT_EXEC_FAILED
     })

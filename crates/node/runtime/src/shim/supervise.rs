@@ -128,6 +128,7 @@ fn is_childless() -> bool {
         match rustix::process::wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => {}
             Ok(None) => return false,
+            // No children are left.
             Err(_) => return true,
         }
     }

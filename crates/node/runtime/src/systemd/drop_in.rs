@@ -40,6 +40,7 @@ impl DropIn<'_> {
             out.push(' ');
             unit_argument(&mut out, argument);
         }
+        // Writing to a string cannot fail, here and below.
         let _ = writeln!(out, "\nWorkingDirectory={}", path(&program.directory));
         out.push_str(&limits(unit.size(), unit.memory_limit));
         if unit.is_burstable() {

@@ -85,6 +85,7 @@ impl SystemdConfig {
 
     /// Kills and stops units and clears their failed state. Blocks the thread until that is done.
     pub fn force_stop(&self, units: &[&str]) {
+        // Each step fails for a unit that does not exist, and the next one must still run.
         let run = |arguments: &[&str], units: &[&str]| drop(self.command(arguments, units).output());
         run(&["kill", "--kill-who=all", "--signal=KILL"], units);
         run(&["stop"], units);

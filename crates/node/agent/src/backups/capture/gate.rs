@@ -64,6 +64,7 @@ impl VolumeGate {
         }
         let permit = GatePermit { gate: self.clone(), entries };
         if activity == Activity::Freeze {
+            // As above, this cannot fail.
             let _ = changes.wait_for(|all| !volumes.iter().any(|id| all.contains(&(*id, Activity::Check)))).await;
         }
         permit

@@ -34,5 +34,6 @@ pub(super) fn encode(lines: &[LogLine], node: &Name, labels: &BTreeMap<String, S
         stream: stream(lines),
         values: lines.iter().map(|line| (line.nanos.to_string(), line.text.as_str())).collect(),
     });
+    // Serializing strings cannot fail.
     serde_json::to_vec(&Push { streams: streams.collect() }).unwrap_or_default()
 }

@@ -56,6 +56,7 @@ fn start_unprivileged_runtime() -> io::Result<Handle> {
     std::thread::Builder::new().name("tenant-requests".into()).spawn(move || {
         // The real and saved IDs stay root's, so that nobody gains the right to signal or trace the agent.
         let dropped = set_thread_res_uid(Uid::ROOT, Uid::from_raw(TENANT_REQUESTS_UID), Uid::ROOT);
+        // The caller waits for the result, so sending cannot fail.
         match dropped.map_err(Into::into).and_then(|()| Builder::new_current_thread().enable_all().build()) {
             Ok(runtime) => {
                 let _ = sender.send(Ok(runtime.handle().clone()));

@@ -44,6 +44,7 @@ pub(super) fn encode(lines: &[LogLine], node: &Name) -> Vec<u8> {
             ..ResourceLogs::default()
         }
     });
+    // Serializing strings and numbers cannot fail.
     serde_json::to_vec(&ExportLogsServiceRequest { resource_logs: resource_logs.collect() }).unwrap_or_default()
 }
 

@@ -69,6 +69,7 @@ impl SyslogSink {
         let mut text = String::new();
         for line in lines {
             let message = self.message(line);
+            // Writing to a string cannot fail.
             let _ = write!(text, "{} {message}", message.len());
         }
         stream.write_all(text.as_bytes()).await?;

@@ -329,6 +329,7 @@ fn unpin(directory: &Path) {
             tracing::warn!(%error, "cannot unmount {}", pinned.display());
         }
     }
+    // It is missing if nothing was pinned, and stays after the warning above.
     let _ = fs::remove_dir(directory);
 }
 

@@ -38,6 +38,7 @@ impl ConsoleTerminal {
     /// Waits for the last lines of a container that has exited.
     pub(super) fn drain(self) {
         drop(self.peer);
+        // A process that still holds the terminal must not delay the exit.
         let _ = self.copied.recv_timeout(Duration::from_secs(2));
     }
 }

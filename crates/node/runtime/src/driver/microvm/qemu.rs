@@ -78,6 +78,7 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, nics: &[Nic]) -> Com
 /// calibrating it.
 fn emulated_clock() -> String {
     // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the current speed of the CPU is.
+    // The kernel always has this file.
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let bogomips =
         info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());

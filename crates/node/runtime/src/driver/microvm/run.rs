@@ -77,6 +77,7 @@ pub(super) async fn run(
         stopping_since: None,
     };
     let outcome = running.wait_for_exit(monitor, spec.memory).await;
+    // The outcome matters more. The copy goes with the replica's directory at the latest.
     let _ = delete(firecracker::ROOT_COPY.as_ref());
     outcome
 }
@@ -191,6 +192,7 @@ impl RunningMachine {
                     match serde_json::from_str(message) {
                         Ok(GuestMessage::Ready) => is_ready = true,
                         Ok(message) => end = end.or(message.outcome(memory)),
+                        // The guest can write anything to its console.
                         Err(_) => {}
                     }
                 }

@@ -40,6 +40,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
         let mut qemu =
             command.current_dir(directory).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let saved = await_init(&mut qemu, limit).and_then(|()| save(draft, limit));
+        // It may have exited already.
         let _ = qemu.kill();
         qemu.wait()?;
         saved

@@ -156,7 +156,7 @@ impl Podman {
         if !self.directory.exists() {
             return Ok(());
         }
-        // Podman makes this directory a mount of its own.
+        // Podman makes this directory a mount of its own. Without root, only the script below can unmount it.
         let overlay = self.directory.join("storage/overlay");
         let _ = unmount(&overlay, UnmountFlags::DETACH);
         let mut command = self.unshare(self.command_for(&self.memory.join("spare"), "spare-run"), "sh");
@@ -168,6 +168,7 @@ impl Podman {
     /// Kills the pause process, and deletes the runtime directory.
     fn remove_memory(&self) {
         for file in ["tmp/pause.pid", "libpod/tmp/pause.pid"] {
+            // Only one of the files exists, and its process may be gone.
             let pid = fs::read_to_string(self.memory.join(file)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
             let name = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok()).unwrap_or_default();
             if let Some(process) = pid.and_then(|pid| Process::of(pid).ok())
