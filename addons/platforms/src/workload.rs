@@ -217,6 +217,7 @@ impl Workload<'_> {
             service: self.name,
             uses: &BTreeMap::new(),
             index: facts.index,
+            lineage: None,
             node: &facts.node,
             address: facts.address,
             ip: facts.ip,

@@ -45,6 +45,7 @@ pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: Rollou
             phase: None,
             paused: false,
             restarted: None,
+            queued_restarts: Vec::new(),
             since: Timestamp::EPOCH,
             started: Timestamp::EPOCH,
         }),

@@ -143,6 +143,7 @@ impl Process {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            needs_reload: false,
             unit_failures: None,
             load_error: None,
             exit: self.exit,

@@ -305,6 +305,7 @@ impl Host {
                 crash_loop: false,
                 active: None,
                 oversized_volume: None,
+                needs_reload: false,
                 unit_failures: None,
                 load_error: None,
                 exit: None,

@@ -217,6 +217,7 @@ impl Compiler<'_> {
             health: _,
             liveness: _,
             active: _,
+            store: _,
             public: _,
             singleton: _,
             once: _,

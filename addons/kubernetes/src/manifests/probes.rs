@@ -13,6 +13,9 @@ impl Compiler<'_> {
         if unit.active.is_some() {
             self.findings.reject("active", "standbys would get traffic");
         }
+        if unit.store.as_ref().is_some_and(icefield_spec::Store::is_replicated) {
+            self.findings.reject("store", "nothing would decide which replica creates the data");
+        }
         pod.container.readiness_probe = unit.health.as_ref().map(|check| self.probe("health", check, unit, variables));
         let Some(liveness) = &unit.liveness else { return };
         let probe = self.probe("liveness", liveness, unit, variables);

@@ -314,6 +314,9 @@ impl JobWriter<'_> {
         if unit.active.is_some() {
             self.findings.reject("active", "standbys would get traffic");
         }
+        if unit.store.as_ref().is_some_and(icefield_spec::Store::is_replicated) {
+            self.findings.reject("store", "nothing would decide which replica creates the data");
+        }
         let is_command = unit.health.iter().chain(&unit.liveness).any(|check| check.probe.port().is_none());
         self.findings.differ([(is_command, "command()", "without Consul, a running process is healthy")]);
     }

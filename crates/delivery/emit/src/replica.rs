@@ -61,6 +61,7 @@ impl<'a> Replica<'a> {
             service: self.service,
             uses: &self.uses,
             index: self.index,
+            lineage: None,
             node: &self.plan.node,
             address: &self.plan.address,
             ip: &self.plan.address,

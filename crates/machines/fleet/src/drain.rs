@@ -1,6 +1,6 @@
 //! Explains the progress of a drain.
 
-use icefield_api::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason};
+use icefield_api::{DisruptionWait, DrainOutcome, DrainReport, DrainedReplica, PinReason};
 use icefield_command::format::count;
 use icefield_placement::Exclusion;
 use icefield_spec::Name;
@@ -19,8 +19,7 @@ pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
         names.push(format!("… {} more", replicas.len() - MAX_NAMED));
     }
     let kept = replicas.iter().filter(|row| match &row.outcome {
-        DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
-        DrainOutcome::Stops { .. } => false,
+        DrainOutcome::Moves { waits_for, .. } | DrainOutcome::Stops { waits_for, .. } => waits_for.is_some(),
         DrainOutcome::Stays { .. } | DrainOutcome::Completes => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
@@ -30,21 +29,17 @@ pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
 
 /// Returns what will happen to a replica on `node`.
 pub fn outcome(node: &Name, row: &DrainedReplica) -> String {
-    let service = &row.replica.service;
+    let wait =
+        |reason: &Option<DisruptionWait>| reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
     match &row.outcome {
         DrainOutcome::Moves { to, stops_first, waits_for } => {
             let first = if *stops_first { "; it is stopped first, because it must not run twice" } else { "" };
-            let wait = match waits_for {
-                None => String::new(),
-                Some(DrainWait::Rollout) => format!(" when the rollout of {service} finishes"),
-                Some(DrainWait::Health) => format!(" when more replicas of {service} are healthy"),
-            };
-            format!("moves to {to}{wait}{first}")
+            format!("moves to {to}{first}{}", wait(waits_for))
         }
-        DrainOutcome::Stops { reason: PinReason::Volumes } => {
-            format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
+        DrainOutcome::Stops { reason: PinReason::Volumes, waits_for } => {
+            format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}{}", wait(waits_for))
         }
-        DrainOutcome::Stops { reason: PinReason::Daemon } => "stops: it is this node's daemon replica".to_owned(),
+        DrainOutcome::Stops { reason: PinReason::Daemon, .. } => "stops: it is this node's daemon replica".to_owned(),
         DrainOutcome::Stays { obstacles } if obstacles.is_empty() => {
             "cannot be evicted: there is no other node".to_owned()
         }

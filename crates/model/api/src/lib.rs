@@ -51,7 +51,7 @@ pub use fleet::base::{
     BaseHistory, BaseRolloutResponse, BaseStatus, NodeHistory, SystemEntry, SystemFailure, SystemReport, SystemState,
 };
 pub use fleet::clock::{ClockBound, ClockReport, ClockState, ServerTime};
-pub use fleet::drain::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason, ReplicaMove};
+pub use fleet::drain::{DisruptionWait, DrainOutcome, DrainReport, DrainedReplica, PinReason, ReplicaMove};
 pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::floating_ip::{FloatingIpReport, FloatingIpStatus};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport, UnitFailures};
@@ -136,7 +136,9 @@ pub use workloads::job::{
     RunOutcome,
 };
 pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
-pub use workloads::rollout::{RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse};
+pub use workloads::rollout::{
+    QueuedRestart, RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse,
+};
 pub use workloads::route::{RouteList, RouteStatus};
 pub use workloads::scale::{PlannedScale, Scale, ScaleRequest, ScaleResponse};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};

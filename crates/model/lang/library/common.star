@@ -23,16 +23,22 @@ def data_volume(size, policy, **method):
     return {"data": volume(size = size, backup = backup(**(method | policy)))}
 
 def declare(name, defaults, options):
-    """Declares a service. The caller's `options` replace `defaults`, but add to their variables, ports and files."""
+    """Declares a service. The caller's `options` replace `defaults`, but add to their variables, ports, volumes and files."""
+    for key in ["run", "store", "daemon"]:
+        if key in options:
+            fail("%s cannot be changed here; `icefield library --copy lib` gives you a module to edit" % key)
+    if "data" in options.get("volumes", {}):
+        fail('the volume "data" is declared by `size` and `backup`')
     arguments = defaults | options
-    for key in ["env", "ports"]:
+    for key in ["env", "ports", "volumes"]:
         arguments[key] = defaults[key] | options.get(key, {})
     arguments["files"] = defaults["files"] + options.get("files", [])
     service(name, **arguments)
 
-def require_one_replica(function, options):
-    if options.get("replicas", 1) not in [0, 1]:
-        fail("%s() does not replicate its data, so it cannot have more than one replica" % function)
+def reject_settings(settings, reserved):
+    for name in reserved:
+        if name in settings:
+            fail("the setting %s is managed by this module; remove it" % name)
 
 def host_of(name):
     """Returns a reference to the host name that `uses = [name]` gives a client. It is right in every namespace and branch."""

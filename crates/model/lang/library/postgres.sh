@@ -7,12 +7,19 @@ for directory in /usr/lib/postgresql/*/bin; do PATH=$directory:$PATH; done
 
 # Starts the only server. The arguments are its settings.
 single() {
-  if [ -e "$VOLUME_DATA/cluster/membership.json" ]; then
-    echo "this volume belongs to one of three replicas, and may lack writes: set replicas = 3, or restore a backup" >&2
-    exit 1
-  fi
   prepare
+  lineage=$(cat lineage 2>/dev/null || echo 0)
+  if [ "$ICEFIELD_MEMBERSHIP" = joining ] || [ "$ICEFIELD_MEMBERSHIP" = member ] ||
+    { [ -e cluster/membership.json ] && [ "$lineage" -ge "$ICEFIELD_LINEAGE" ]; }; then
+    fail "this replica is one of three, and may lack writes: set replicas = 3"
+  fi
+  if [ -e cluster ]; then leave_cluster; fi
   initialize
+  if [ "$lineage" -lt "$ICEFIELD_LINEAGE" ]; then
+    echo "$ICEFIELD_LINEAGE" >lineage.new
+    sync lineage.new
+    mv lineage.new lineage
+  fi
   # Clients must not connect before the password is set.
   postgres "$@" --listen_addresses= &
   server=$!
@@ -30,7 +37,17 @@ single() {
 # Starts one of three servers.
 member() {
   prepare
-  exec python3 -u "$FILE_PATRONI_MEMBER_PY"
+  command -v python3 >/dev/null || fail "three replicas need Patroni, etcd, Python and OpenSSL, which the image lacks"
+  # As PID 1, this shell reaps PostgreSQL's orphans, and passes the stop signal on.
+  python3 -u "$FILE_PATRONI_MEMBER_PY" &
+  supervisor=$!
+  trap 'kill $supervisor; wait $supervisor; exit' INT
+  wait $supervisor
+}
+
+fail() {
+  echo "$1" >&2
+  exit 1
 }
 
 prepare() {
@@ -43,9 +60,7 @@ prepare() {
 
 # A restore puts the data at the top of the volume, where Patroni could not replace it. This resumes if it is interrupted.
 adopt_backup() {
-  # These describe the cluster that was backed up.
-  rm -f patroni.dynamic.json ./*.conf.backup
-  if [ -e postgresql.base.conf ]; then mv postgresql.base.conf postgresql.conf; fi
+  forget_patroni .
   [ -d pgdata ] || mkdir -m 700 pgdata
   for entry in *; do
     case $entry in
@@ -58,9 +73,26 @@ adopt_backup() {
   sync . pgdata
 }
 
-# Creates an empty data directory atomically, unless there is one.
+# Turns the last of three servers into a single one. This resumes if it is interrupted.
+leave_cluster() {
+  forget_patroni "$PGDATA"
+  # The slots of the former standbys would keep all WAL.
+  rm -rf "$PGDATA/standby.signal" "$PGDATA"/pg_replslot/*
+  sync "$PGDATA"
+  rm -r cluster
+}
+
+forget_patroni() {
+  rm -f "$1/patroni.dynamic.json" "$1"/*.conf.backup
+  if [ -e "$1/postgresql.base.conf" ]; then mv "$1/postgresql.base.conf" "$1/postgresql.conf"; fi
+}
+
+# Creates an empty data directory atomically, if the database is new.
 initialize() {
   if [ -e "$PGDATA" ]; then return; fi
+  if [ "$ICEFIELD_MEMBERSHIP" != initial ] || [ -e "$VOLUME_DATA/lineage" ]; then
+    fail "the data directory is missing: restore a backup, or release the volume to start empty"
+  fi
   rm -rf "$PGDATA.new"
   initdb --pgdata="$PGDATA.new" --auth=reject --encoding=UTF8 --locale=C.UTF-8 --data-checksums --no-instructions
   mv "$PGDATA.new" "$PGDATA"
@@ -69,7 +101,7 @@ initialize() {
 
 # Sets the passwords after each start, because the secrets may have changed, or the data may come from another service's backup.
 configure() {
-  psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --dbname postgres <<'SQL'
+  sql <<'SQL'
 -- Standbys cannot connect before this has run.
 SET synchronous_commit = local;
 SET log_statement = none;
@@ -91,7 +123,31 @@ SQL
 
 check() {
   # A failed health check is reported with its stderr.
-  exec pg_isready --host 127.0.0.1 >&2
+  pg_isready --host 127.0.0.1 >&2
+  commit local
+}
+
+sql() {
+  psql --no-psqlrc --quiet --tuples-only --no-align --set ON_ERROR_STOP=1 --dbname postgres "$@"
+}
+
+# Commits a few bytes of WAL. The argument is the value of synchronous_commit.
+commit() {
+  sql --command "SET synchronous_commit = $1; SET log_statement = none" --command "SELECT pg_logical_emit_message(true, 'icefield', '')"
+}
+
+checkpoint() {
+  sql --command CHECKPOINT
+}
+
+check_settings() {
+  postgres -C port -D /tmp --config_file=/dev/null "$@"
+}
+
+# Prints "t" if the server $1 no longer has the WAL at the byte position $2.
+lacks_wal() {
+  PGPASSWORD=$CLUSTER_PASSWORD sql --host "$1" --command \
+    "SELECT substr(pg_walfile_name('0/0'::pg_lsn + $2), 9) < min(substr(name, 9)) FROM pg_ls_waldir() WHERE length(name) = 24"
 }
 
 # Writes a base backup with its WAL to stdout, as a tar archive.
@@ -103,7 +159,7 @@ backup() {
   # The WAL is fetched last. Until then, a temporary slot of the enclosing session keeps it from being recycled.
   # Keepalives free the slot for the next backup if this machine dies.
   exec 3>&1
-  result=$(psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --dbname postgres --output /dev/null \
+  result=$(sql --output /dev/null \
     --command 'SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10' \
     --command "SELECT pg_create_physical_replication_slot('icefield_backup', true, true)" \
     --command '\! pg_basebackup --pgdata=- --format=tar --wal-method=fetch --checkpoint=fast --no-manifest >&3 && echo complete')

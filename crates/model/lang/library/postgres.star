@@ -1,13 +1,15 @@
 # postgres(): a PostgreSQL server, or three with automatic failover.
 
-load("common.star", "data_volume", "declare", "host_of", "literal", "program")
+load("common.star", "data_volume", "declare", "host_of", "literal", "program", "reject_settings")
 
 _IMAGE = "docker.io/library/postgres:17-bookworm"
 
 # Patroni has no official image.
 _PATRONI_DOCKERFILE = """FROM %s
 RUN apt-get update && apt-get install -y --no-install-recommends etcd-server openssl patroni python3-etcd && rm -r /var/lib/apt/lists/*
-""" % _IMAGE
+"""
+
+_RESERVED_SETTINGS = ["port", "listen_addresses", "unix_socket_directories", "data_directory", "synchronous_standby_names", "primary_conninfo"]
 
 _HBA = """local all all trust
 local replication all trust
@@ -21,8 +23,9 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     Args:
         name: The service's name.
         replicas: 1, or 3 for a primary and two standbys on different nodes, with synchronous replication.
-        database: The name of the application's database, and of the role that owns it.
-        image: An image with PostgreSQL 15 or newer, a shell and coreutils; for 3 replicas also Patroni, etcd, Python and OpenSSL 3.
+        database: The name of the application's database, and of the role that owns it. It cannot change later.
+        image: An image with PostgreSQL 15 or newer, a shell and coreutils; for 3 replicas also Patroni, etcd, Python and OpenSSL 3,
+            which are added to the official one.
         package: A Nix package with the same, to run instead of the image.
         size: The size of each replica's volume.
         backup: True, False, or a dict with arguments of backup().
@@ -31,7 +34,12 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         **options: Arguments of service().
     """
     if replicas not in [1, 3]:
-        fail("postgres() needs replicas = 1 or 3, not %r" % replicas)
+        fail("postgres() needs replicas = 1 or 3, not %r; `icefield service scale %s 0` stops it" % (replicas, name))
+    reject_settings(settings, _RESERVED_SETTINGS)
+    if settings.get("wal_level") == "minimal":
+        fail("backups and standbys need more than wal_level = minimal")
+    image = image or _IMAGE
+    version = None if package else _official_version(image)
     if idle and replicas != 1:
         fail("postgres() with idle needs replicas = 1")
     if database in ["", "postgres"] or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
@@ -48,30 +56,45 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
             file("/etc/passwd", content = "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"),
         ],
         env = {"PGDATA": "$VOLUME_DATA/pgdata", "PGHOST": "/tmp", "APP_DATABASE": database, "APP_PASSWORD": password},
-        volumes = data_volume(size, backup, dump = base_backup, replicated = replicas > 1),
+        volumes = data_volume(size, backup, dump = base_backup),
+        store = store(replicas = [replicas], immutable = {"database": database} | ({"major version": version} if version else {})),
         ports = {"sql": 5432},
         memory = "512MiB",
         # A "fast" shutdown, which does not wait for clients.
         stop = signal("INT", to = "main"),
         stop_grace = "1m",
+        # Clients have no other server to turn to before this one has stopped.
+        drain = "0s",
     )
+    if version and replicas == 3:
+        if "alpine" in image:
+            fail("three replicas need a Debian variant of the official image, to which Patroni is added, or an image that has Patroni")
+        image = dockerfile_text(_PATRONI_DOCKERFILE % image)
     own = _single(image, package, settings) if replicas == 1 else _replicated(name, image, package, settings, common)
     declare(name, common | own, options)
     host = host_of(name)
     url = format_secret("postgresql://%s:{}@%s:5432/%s" % (database, host, database), password)
     return struct(name = name, url = url, host = host, port = "5432", user = database, password = password, database = database)
 
+def _official_version(image):
+    """Returns the major version in a reference like "postgres:17.2-bookworm", and None for any other image."""
+    if type(image) != "string":
+        return None
+    repository, _, tag = image.partition("@")[0].rpartition(":")
+    major = tag.replace("-", ".").split(".")[0]
+    return major if repository in ["postgres", "docker.io/postgres", "docker.io/library/postgres"] and major.isdigit() else None
+
 def _single(image, package, settings):
     flags = [literal("--%s=%s" % setting) for setting in settings.items()]
     return dict(
-        run = _script(["single"] + flags, image or _IMAGE, package),
+        run = _script(["single"] + flags, image, package),
         # Clients have no other replica to turn to, so checks that time out on a busy machine must not cut them off at once.
         health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", threshold = 12, grace = "5m"),
     )
 
 def _replicated(name, image, package, settings, common):
     return dict(
-        run = _script(["member"], image or dockerfile_text(_PATRONI_DOCKERFILE), package),
+        run = _script(["member"], image, package),
         files = common["files"] + [
             file("/patroni_member.py", content = text_file("patroni_member.py")),
             file("/settings.json", content = json.encode(settings)),
@@ -83,9 +106,8 @@ def _replicated(name, image, package, settings, common):
         ports = common["ports"] | {"status": 8009},
         memory = "768MiB",
         spread = [spread("node", max = 1)],
-        # Standbys must stay healthy during a failover: a rollout would replace all unhealthy replicas at once.
-        health = http("/ready", port = "status", timeout = "5s", threshold = 30, grace = "5m"),
-        active = http("/primary", port = "status", interval = "1s", timeout = "5s", threshold = 2),
+        health = http("/ready", port = "status", interval = "2s", timeout = "10s", threshold = 3, grace = "5m"),
+        active = http("/primary", port = "status", interval = "500ms", timeout = "5s", threshold = 4),
         # Patroni needs a few cycles to choose the next synchronous standby.
         update = rolling(max_unavailable = 1, healthy_for = "10s"),
     )

@@ -1,20 +1,19 @@
 # s3_store(): an object store with the S3 API, by SeaweedFS.
 
-load("common.star", "data_volume", "declare", "host_of", "program", "require_one_replica")
+load("common.star", "data_volume", "declare", "host_of", "program")
 
 def s3_store(name, bucket = "data", image = "docker.io/chrislusf/seaweedfs:4.18", package = None, size = None, backup = True, **options):
     """Declares an S3 store. Returns a struct with `name`, `url`, `bucket`, `access_key`, `secret_key`, and `env` for AWS's SDKs.
 
     Args:
         name: The service's name.
-        bucket: A bucket to create. Clients can create more.
+        bucket: A bucket to create. It cannot change later, but clients can create more.
         image: An image with weed, a shell and coreutils.
         package: A Nix package with the same, to run instead of the image.
         size: The size of the volume.
         backup: True, False, or a dict with arguments of backup().
         **options: Arguments of service().
     """
-    require_one_replica("s3_store", options)
     if len(bucket) < 3 or len(bucket) > 63 or bucket.strip("abcdefghijklmnopqrstuvwxyz0123456789-") or bucket.strip("-") != bucket:
         fail("invalid bucket name %r: use 3 to 63 of a-z, 0-9 and '-'" % bucket)
     access_key = "admin"
@@ -25,6 +24,7 @@ def s3_store(name, bucket = "data", image = "docker.io/chrislusf/seaweedfs:4.18"
         files = [file("/s3.sh", content = text_file("s3.sh"))],
         env = credentials | {"BUCKET": bucket},
         volumes = data_volume(size, backup),
+        store = store(replicas = [1], immutable = {"bucket": bucket}),
         ports = {"s3": 8333},
         memory = "512MiB",
         liveness = http("/healthz", port = "s3", interval = "10s", timeout = "10s", threshold = 6, grace = "5m"),

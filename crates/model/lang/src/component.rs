@@ -14,6 +14,7 @@ pub(crate) enum Component {
     Run(Run),
     Port(Port),
     Volume(DeclaredVolume),
+    Store(icefield_spec::Store),
     Backup(Box<BackupPolicy>),
     BackupTarget(BackupTarget),
     Retention(Retention),

@@ -121,6 +121,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &volume::VOLUME,
     &volume::NFS,
     &volume::RBD,
+    &volume::STORE,
     &backup::BACKUP,
     &backup::RETENTION,
     &backup::DUMP,

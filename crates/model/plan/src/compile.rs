@@ -86,6 +86,7 @@ pub fn node_config<'a>(
             ip: None,
             ports: BTreeMap::clone(&assignment.ports),
             volumes: BTreeMap::new(),
+            lineage: None,
             restart: 0,
             uses,
             size: None,

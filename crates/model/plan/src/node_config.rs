@@ -144,6 +144,9 @@ pub struct PlannedReplica {
     /// The replica's volumes on the node's disk, by their keys in the unit. It does not start while one is absent here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Name, PlannedVolume>,
+    /// The replica's place in its store. A change restarts nothing: the next process gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<icefield_spec::Lineage>,
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,

@@ -112,6 +112,7 @@ pub use workload::schedule::{CalendarFields, InvalidSchedule, ParsedSchedule, Sc
 pub use workload::secret_variable::SecretVariable;
 pub use workload::service::Service;
 pub use workload::stop::{Stop, StopSignal, StopTarget};
+pub use workload::store::{Lineage, Membership, Store};
 pub use workload::unit::Unit;
 pub use workload::update::{Share, Strategy, Update, Wait};
 pub use workload::variables::{

@@ -185,6 +185,7 @@ impl SimulatedProcess {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            needs_reload: false,
             unit_failures: None,
             load_error: None,
             exit: None,

@@ -308,6 +308,7 @@ impl Agent {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            needs_reload: false,
             unit_failures: None,
             load_error: None,
             exit: None,

@@ -1,4 +1,4 @@
-//! A run in which a replicated database is backed up and restored, among moves, cancellations, power cuts and leader changes.
+//! A run in which a database is backed up and restored, among moves, cancellations, power cuts and leader changes.
 //!
 //! The invariants: a replica runs with all its writes, or from exactly the snapshot of a completed restore; once a restore is complete,
 //! only a node that was lost still runs on the replaced data; and no copy is ever taken for a rival of the current one.
@@ -161,7 +161,7 @@ fn service() -> VolumeOwner {
 fn backed_up(version: &str, replicas: u32) -> Spec {
     let mut spec = spec(version, "data", replicas);
     for db in spec.services.values_mut() {
-        db.backups.insert(name("data"), BackupPolicy { replicated: true, ..BackupPolicy::default() });
+        db.backups.insert(name("data"), BackupPolicy::default());
     }
     spec
 }

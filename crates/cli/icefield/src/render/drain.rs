@@ -42,7 +42,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{DrainWait, DrainedReplica, NodeState, PinReason, ReplicaMove};
+    use icefield_api::{DisruptionWait, DrainedReplica, NodeState, PinReason, ReplicaMove};
     use icefield_fleet::drain::{MAX_NAMED, drain_remaining};
     use icefield_placement::Exclusion;
     use insta::assert_snapshot;
@@ -76,12 +76,12 @@ mod tests {
         };
         let mut report = report(vec![
             ("biller/0", moves("n2", true, None)),
-            ("db/0", DrainOutcome::Stops { reason: PinReason::Volumes }),
-            ("log/2", DrainOutcome::Stops { reason: PinReason::Daemon }),
+            ("db/0", DrainOutcome::Stops { reason: PinReason::Volumes, waits_for: Some(DisruptionWait::Rollout) }),
+            ("log/2", DrainOutcome::Stops { reason: PinReason::Daemon, waits_for: None }),
             ("migrate/7", DrainOutcome::Completes),
             ("one/0", DrainOutcome::Stays { obstacles: Vec::new() }),
             ("web/0", DrainOutcome::Stays { obstacles: vec![spread] }),
-            ("web/1", moves("n3", false, Some(DrainWait::Health))),
+            ("web/1", moves("n3", false, Some(DisruptionWait::Unavailable { replica: "web/2".parse().unwrap() }))),
         ]);
         report.others = vec![ReplicaMove { replica: "api/0".parse().unwrap(), from: name("n2"), to: name("n3") }];
         report

@@ -24,6 +24,7 @@ pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
 fn moving(moving: &VolumeMoveStatus) -> String {
     match moving.progress {
         None if moving.cutover.is_some() => format!("moving to {}: stopped for the last changes", moving.to),
+        None if let Some(reason) = &moving.waits_for => format!("moving to {}: {reason}", moving.to),
         None => format!("moving to {}", moving.to),
         Some(CopyProgress { copied, total }) => {
             format!("moving to {}: {} of {} copied", moving.to, amount(copied), amount(total))

@@ -32,6 +32,7 @@ pub(crate) fn report(text: &str, version: &str, state: ReplicaState, since: u64)
         crash_loop: false,
         active: None,
         oversized_volume: None,
+        needs_reload: false,
         unit_failures: None,
         load_error: None,
         exit: None,

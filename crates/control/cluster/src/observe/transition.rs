@@ -51,6 +51,7 @@ mod tests {
             crash_loop: false,
             active: None,
             oversized_volume: None,
+            needs_reload: false,
             unit_failures: None,
             load_error: None,
             exit: None,

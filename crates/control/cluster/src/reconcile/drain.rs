@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{PinReason, StateVersion};
+use icefield_api::{DisruptionWait, PinReason, StateVersion};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
+use super::budget::{Budget, by_service};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
@@ -14,10 +15,9 @@ pub(super) type DrainMoves = PendingMoves<(StateVersion, BTreeSet<Name>)>;
 
 /// Returns the command that takes the next replicas off draining nodes, if any can leave now.
 ///
-/// The rules: a replica leaves only for a node that can take it. One that serves leaves only if no more than
-/// `max_unavailable` replicas of its service are then down. Replicas that cannot run elsewhere, because they have
+/// The rules: a replica leaves only for a node that can take it. Replicas that cannot run elsewhere, because they have
 /// volumes or belong to a daemon, are stopped when nothing else is left on the node, because others may depend on them.
-/// A replica with volumes whose service is being rolled out is stopped after the rollout.
+/// Both wait for the disruption budget and the rollout of their service, unless the drain is forced.
 pub(super) fn due(
     state: &State,
     seen: &Observations,
@@ -32,7 +32,7 @@ pub(super) fn due(
     if draining.is_empty() {
         return None;
     }
-    let stays: Vec<Change> = draining.iter().flat_map(|node| pinned_removals(state, node)).collect();
+    let stays = pinned_removals(state, Budget::new(state, seen, planner.desired_replicas(), now), &draining);
     if !stays.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes: stays });
     }
@@ -49,23 +49,41 @@ pub(super) fn pin_reason(state: &State, replica: &ReplicaId) -> Option<PinReason
     if service.daemon { Some(PinReason::Daemon) } else { state.pinned_to(replica).map(|_| PinReason::Volumes) }
 }
 
-/// Returns the removals of the replicas on `node` that cannot run elsewhere, when no others are left.
-fn pinned_removals(state: &State, node: &Name) -> Vec<Change> {
-    let on_it = || state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
-    if !on_it().all(|replica| pin_reason(state, replica).is_some()) {
-        return Vec::new();
-    }
-    let waits = |replica: &ReplicaId| {
-        let rollout = state.services.get(&replica.service).map(|record| &record.rollout);
-        pin_reason(state, replica) == Some(PinReason::Volumes)
-            && rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive())
+/// Returns the replicas on `node` that cannot run elsewhere, by service.
+pub(super) fn pinned_on(state: &State, node: &Name) -> Vec<Vec<ReplicaId>> {
+    let on_it = state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
+    by_service(on_it.filter(|replica| pin_reason(state, replica).is_some()).cloned())
+}
+
+/// Takes the pinned `replicas` of one service and one node from the budget, if they may stop now.
+pub(super) fn take_pinned(
+    state: &State,
+    budget: &mut Budget<'_>,
+    replicas: &[ReplicaId],
+) -> Result<(), DisruptionWait> {
+    // A daemon serves only its own node.
+    let counts = |replica: &&ReplicaId| {
+        pin_reason(state, replica) == Some(PinReason::Volumes) && !state.is_force_drained(replica)
     };
-    on_it()
-        .filter(|replica| !waits(replica))
-        .cloned()
-        .map(|replica| {
+    let Some(first) = replicas.first().filter(counts) else { return Ok(()) };
+    budget.check_no_rollout(&first.service)?;
+    budget.take(replicas)
+}
+
+/// Returns the removals of the replicas that cannot run elsewhere, from those of `nodes` that have no others left.
+fn pinned_removals(state: &State, mut budget: Budget<'_>, nodes: &[&Name]) -> Vec<Change> {
+    let has_only_pinned =
+        |node: &&&Name| state.placed.on_node(node.as_str()).all(|(replica, _)| pin_reason(state, replica).is_some());
+    let mut groups: Vec<(&Name, Vec<ReplicaId>)> = (nodes.iter().filter(has_only_pinned))
+        .flat_map(|node| pinned_on(state, node).into_iter().map(|group| (*node, group)))
+        .collect();
+    groups.sort_by_cached_key(|(_, group)| group.iter().any(|replica| budget.view(replica).is_active()));
+    groups.retain(|(_, group)| take_pinned(state, &mut budget, group).is_ok());
+    let removals = groups.into_iter().flat_map(|(node, group)| {
+        group.into_iter().map(move |replica| {
             let kind = ChangeKind::Remove { from: node.clone() };
             Change { replica, kind, reason: format!("{node} is draining") }
         })
-        .collect()
+    });
+    removals.collect()
 }

@@ -1,12 +1,13 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
+use icefield_api::{DrainOutcome, DrainedReplica, ReplicaMove};
 use icefield_placement::{Change, ChangeKind, Engine, Host, ReplicaId, Schedulability};
-use icefield_spec::{Name, ServiceName, Timestamp};
+use icefield_spec::{Name, Timestamp};
 
+use super::budget::Budget;
 use super::desired_replicas::DesiredReplicas;
 use super::displaced::fitting;
-use super::drain::pin_reason;
+use super::drain::{pin_reason, pinned_on, take_pinned};
 use super::host::{UnjoinedNodes, host};
 use super::placing::engine;
 use super::safe_moves::SafeMoves;
@@ -28,7 +29,14 @@ pub(crate) fn preview_drain(
     };
     let mut engine = engine(state, UnjoinedNodes::Absent);
     let changes = leave(&mut engine, state, host);
-    let possible = SafeMoves::new(state, seen, &DesiredReplicas::new(state), &changes, now);
+    let wanted = DesiredReplicas::new(state);
+    let possible = SafeMoves::new(state, seen, &wanted, &changes, now);
+    let mut budget = Budget::new(state, seen, &wanted, now);
+    let waits = pinned_on(state, node).into_iter().filter_map(|group| {
+        let wait = take_pinned(state, &mut budget, &group).err()?;
+        Some((group.first()?.service.clone(), wait))
+    });
+    let pinned_waits: BTreeMap<_, _> = waits.collect();
     let mut goals = BTreeMap::new();
     let mut others = Vec::new();
     for Change { replica, kind, .. } in changes {
@@ -42,7 +50,7 @@ pub(crate) fn preview_drain(
     }
     let mut outcome = |replica: &ReplicaId| {
         if let Some(because) = pin_reason(state, replica) {
-            return DrainOutcome::Stops { reason: because };
+            return DrainOutcome::Stops { reason: because, waits_for: pinned_waits.get(&replica.service).cloned() };
         }
         let is_service = state.spec.as_deref().is_some_and(|spec| spec.services.contains_key(&replica.service));
         if !is_service {
@@ -50,7 +58,7 @@ pub(crate) fn preview_drain(
         }
         match goals.remove(replica) {
             Some(to) => {
-                let waits_for = (!possible.has(replica)).then(|| wait(state, &replica.service));
+                let waits_for = (!possible.has(replica)).then(|| budget.obstacle(replica));
                 DrainOutcome::Moves { to, stops_first: state.is_singleton(replica), waits_for }
             }
             None => {
@@ -92,13 +100,4 @@ fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
     };
     engine.accept(&moves);
     moves
-}
-
-/// Returns the reason why a replica of `service` cannot move now.
-fn wait(state: &State, service: &ServiceName) -> DrainWait {
-    let rollout = state.services.get(service).map(|record| &record.rollout);
-    match rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive()) {
-        true => DrainWait::Rollout,
-        false => DrainWait::Health,
-    }
 }

@@ -1,9 +1,12 @@
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use icefield_api::{CopyState, StoredVolume, VolumeOwner};
+use icefield_api::{CopyState, DisruptionWait, StoredVolume, VolumeOwner};
 use icefield_placement::{Exclusion, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
+use super::budget::{Budget, by_service};
+use super::desired_replicas::DesiredReplicas;
 use super::host::UnjoinedNodes;
 use super::placing::solve;
 use crate::observe::Observations;
@@ -12,11 +15,30 @@ use crate::{Command, State};
 
 /// Returns the commands that advance moves of volumes as their copies catch up and complete, and abort those that cannot succeed.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
-    let steps = state.moves.iter().filter_map(|(replica, one)| step(state, seen, replica, one));
+    // The volumes of daemons never move.
+    let wanted = DesiredReplicas::default();
+    let mut budget = Budget::new(state, seen, &wanted, now);
+    let steps = state.moves.iter().filter_map(|(replica, one)| step(state, seen, &mut budget, replica, one));
     steps.map(|step| Command::Volume { at: now, step }).collect()
 }
 
-fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &VolumeMove) -> Option<VolumeStep> {
+/// Takes the replicas that the cutover of a move stops from the budget, if they may stop now.
+pub(crate) fn check_cutover(
+    state: &State,
+    budget: &mut Budget<'_>,
+    running: &VolumeMove,
+) -> Result<(), DisruptionWait> {
+    let users: BTreeSet<ReplicaId> = running.owners.iter().flat_map(|owner| state.placed_replicas(owner)).collect();
+    by_service(users).iter().try_for_each(|replicas| budget.take(replicas))
+}
+
+fn step(
+    state: &State,
+    seen: &Observations,
+    budget: &mut Budget<'_>,
+    replica: &ReplicaId,
+    running: &VolumeMove,
+) -> Option<VolumeStep> {
     let VolumeMove { number, to, epochs, cutover, .. } = running;
     let abort = |reason| Some(VolumeStep::AbortMove { replica: replica.clone(), number: *number, reason });
     if state.nodes.get(to).is_none_or(|record| record.lost) || !state.declares(to.as_str()) {
@@ -35,6 +57,9 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
     });
     if !is_ready {
         return None;
+    }
+    if cutover.is_none() {
+        check_cutover(state, budget, running).ok()?;
     }
     // Something else may have taken the capacity meanwhile.
     if violated_constraints(state, &running.owner, to).is_some() {

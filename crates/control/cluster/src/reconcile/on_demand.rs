@@ -249,11 +249,11 @@ fn is_ready(state: &State, seen: &Observations, service: &ServiceName) -> bool {
 }
 
 /// Returns true if a service's volumes keep it awake: they are moving, or its replica may be recovering or loading a dump. Volumes of any
-/// but the first replica always do, because the service would wake without them.
+/// but the first replica, or the only member of a store, always do, because the service would wake without them.
 fn has_unsettled_volumes(state: &State, seen: &Observations, service: &ServiceName) -> bool {
     let pins = state.volumes.pins(service);
     let Some(&last) = pins.keys().next_back() else { return false };
-    !last.is_among_first(1)
+    !last.is_among_first(1) && (pins.len() > 1 || state.store(service).is_none())
         || state.move_of(&state.volume_owner(&ReplicaId::new(service.clone(), last))).is_some()
         || !state.is_asleep(service) && !seen.is_delisted(service) && !is_ready(state, seen, service)
 }

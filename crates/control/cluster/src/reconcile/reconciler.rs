@@ -14,7 +14,7 @@ use super::safe_moves::SafeMoves;
 use super::volumes::{self, VolumeSync};
 use super::{
     Config, bases, clocks, conditions, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance,
-    recovery, reservations, risks, rollouts, sizes, spread, stranded, trust, upgrade,
+    recovery, reservations, restarts, risks, rollouts, sizes, spread, stores, stranded, trust, upgrade,
 };
 use crate::observe::{ForeignPorts, Observations};
 use crate::state::VolumeStep;
@@ -226,7 +226,8 @@ impl Reconciler {
                     .or_else(|| {
                         evacuations::evacuate(state, seen, &mut self.planner, &mut self.failed_evacuations, now)
                     })
-                    .or_else(|| stranded::due(state, seen, now));
+                    .or_else(|| stranded::due(state, seen, now))
+                    .or_else(|| stores::due(state, seen, now));
                 if let Some(urgent) = urgent {
                     return (vec![urgent], placing.map(|(_, placing)| placing));
                 }
@@ -237,6 +238,10 @@ impl Reconciler {
                 }) {
                     let desired = self.planner.desired_replicas();
                     commands.extend(rollouts::due(state, seen, desired, &mut self.next_rollout, now));
+                }
+                // These must see what the rollouts have taken from the disruption budget.
+                if commands.is_empty() {
+                    commands.extend(restarts::due(state, seen, self.planner.desired_replicas(), now));
                 }
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(self.idle_timers.due(state, seen, &self.backups, now));

@@ -56,6 +56,16 @@ impl<'a> ReplicaView<'a> {
         self.report?.unit_failures.as_deref()
     }
 
+    /// Returns the time for which the replica has been in its reported state.
+    pub(super) fn age(&self, seen: &Observations, now: Timestamp) -> Option<Millis> {
+        Some(seen.age(self.assignment?.node.as_str(), self.report?, now))
+    }
+
+    /// Returns true if the replica passes its `active` check, like the primary of a database.
+    pub(super) fn is_active(&self) -> bool {
+        self.report.is_some_and(|report| report.active == Some(true))
+    }
+
     /// Returns true if the replica serves.
     pub(super) fn serves(&self) -> bool {
         matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Ready)
@@ -79,6 +89,10 @@ fn evaluate<'a>(
     };
     if record.lost || seen.health().is_suspect(node) {
         return (ReplicaHealth::Unknown, None);
+    }
+    // Its agent may not know yet that it has to stop.
+    if state.is_stopped_for_volumes(replica) {
+        return (ReplicaHealth::Down, None);
     }
     // A report from before a restart is about the old process.
     let restart = state.restart_of(replica);

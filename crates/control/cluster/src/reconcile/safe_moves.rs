@@ -4,10 +4,11 @@ use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{ServiceName, Timestamp};
 
+use super::budget::Budget;
 use super::desired_replicas::DesiredReplicas;
 use super::holders::permitted_changes;
 use super::incremental_planner::IncrementalPlanner;
-use super::replica_view::{ReplicaHealth, ReplicaView};
+use super::replica_view::ReplicaHealth;
 use crate::observe::Observations;
 use crate::{Command, State};
 
@@ -17,7 +18,7 @@ pub(super) struct SafeMoves {
     basis: StateVersion,
     moves: Vec<Move>,
     /// The number of replicas of each service that may be taken down.
-    allowed: BTreeMap<ServiceName, u32>,
+    allowed: BTreeMap<ServiceName, usize>,
     /// True if other moves may become possible later.
     pub(super) waits: bool,
 }
@@ -25,25 +26,8 @@ pub(super) struct SafeMoves {
 #[derive(Debug, Clone, PartialEq)]
 struct Move {
     change: Change,
-    /// True if the replica serves on its current node.
+    /// True if the move counts against the budget.
     serves: bool,
-}
-
-/// Returns the number of a service's replicas that may be taken down now.
-pub(super) fn disruption_budget(
-    state: &State,
-    seen: &Observations,
-    wanted: &DesiredReplicas,
-    name: &ServiceName,
-    now: Timestamp,
-) -> u32 {
-    let service = state.spec.as_deref().and_then(|spec| spec.services.get(name));
-    let Some((service, record)) = service.zip(state.services.get(name)) else { return 0 };
-    let health = |index| {
-        ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), service.update.healthy_for, now).health
-    };
-    let unproven = wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Ready);
-    service.update.max_unavailable.max(1).saturating_sub(u32::try_from(unproven.count()).unwrap_or(u32::MAX))
 }
 
 impl SafeMoves {
@@ -56,38 +40,33 @@ impl SafeMoves {
         now: Timestamp,
     ) -> Self {
         let mut possible = Self { basis: state.basis, ..Self::default() };
+        let mut budget = Budget::new(state, seen, wanted, now);
         for change in changes {
-            match possible.evaluate(state, seen, wanted, change, now) {
+            match possible.evaluate(state, &mut budget, change) {
                 Some(change) => possible.moves.push(change),
                 None => possible.waits = true,
             }
         }
+        possible.moves.sort_by_cached_key(|one| budget.view(&one.change.replica).is_active());
         possible
     }
 
     /// Returns the move for a change; `None` if it must wait.
-    fn evaluate(
-        &mut self,
-        state: &State,
-        seen: &Observations,
-        wanted: &DesiredReplicas,
-        change: &Change,
-        now: Timestamp,
-    ) -> Option<Move> {
+    fn evaluate(&mut self, state: &State, budget: &mut Budget<'_>, change: &Change) -> Option<Move> {
         let name = &change.replica.service;
-        let service = state.spec.as_deref()?.services.get(name)?;
+        state.spec.as_deref()?.services.get(name)?;
         let record = state.services.get(name)?;
-        if record.rollout.is_in_progress() && !record.rollout.is_inactive() {
-            return None;
-        }
-        let view = ReplicaView::new(state, seen, change.replica.clone(), service.update.healthy_for, now);
-        let allowed =
-            *self.allowed.entry(name.clone()).or_insert_with(|| disruption_budget(state, seen, wanted, name, now));
-        let serves = match view.health {
-            // A replica that does not serve can move at any time.
-            ReplicaHealth::Down | ReplicaHealth::Unplaced => false,
-            ReplicaHealth::Healthy | ReplicaHealth::Ready if allowed > 0 => true,
-            ReplicaHealth::Healthy | ReplicaHealth::Ready | ReplicaHealth::Unknown => return None,
+        let serves = if state.is_force_drained(&change.replica) {
+            false
+        } else {
+            budget.check_no_rollout(name).ok()?;
+            let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| budget.left(name));
+            match budget.view(&change.replica).health {
+                // A replica that does not serve can move at any time.
+                ReplicaHealth::Down | ReplicaHealth::Unplaced => false,
+                ReplicaHealth::Healthy | ReplicaHealth::Ready if allowed > 0 => true,
+                ReplicaHealth::Healthy | ReplicaHealth::Ready | ReplicaHealth::Unknown => return None,
+            }
         };
         let mut change = change.clone();
         if let ChangeKind::Place { to } | ChangeKind::Move { to, .. } = &mut change.kind {
@@ -175,7 +154,7 @@ impl<K: PartialEq> PendingMoves<K> {
 
 impl Move {
     /// Returns true if the move is allowed, and then counts it against the replicas that may be taken down.
-    fn take(&self, allowed: &mut BTreeMap<ServiceName, u32>) -> bool {
+    fn take(&self, allowed: &mut BTreeMap<ServiceName, usize>) -> bool {
         match allowed.get_mut(&self.change.replica.service) {
             _ if !self.serves => true,
             Some(allowed) if *allowed > 0 => {

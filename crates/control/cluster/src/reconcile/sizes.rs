@@ -7,9 +7,9 @@ use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
+use super::budget::Budget;
 use super::incremental_planner::IncrementalPlanner;
-use super::replica_view::{ReplicaHealth, ReplicaView};
-use super::safe_moves::{PendingMoves, disruption_budget};
+use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
@@ -56,10 +56,13 @@ pub(super) fn due(
     moves: &mut SizeMoves,
     now: Timestamp,
 ) -> Option<Command> {
+    if !state.services.values().any(|record| record.sizes.as_ref().is_some_and(|sizes| !sizes.is_settled())) {
+        return None;
+    }
+    let wanted = planner.desired_replicas().clone();
     let mut round = GrantRound {
         state,
-        seen,
-        now,
+        budget: Budget::new(state, seen, &wanted, now),
         planner,
         nodes: BTreeMap::new(),
         quotas: BTreeMap::new(),
@@ -94,8 +97,7 @@ pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
 /// One pass over all replicas with a pending resize.
 struct GrantRound<'a> {
     state: &'a State,
-    seen: &'a Observations,
-    now: Timestamp,
+    budget: Budget<'a>,
     planner: &'a mut IncrementalPlanner,
     /// The remaining capacity of each node examined so far.
     nodes: BTreeMap<Name, Size>,
@@ -108,8 +110,6 @@ struct GrantRound<'a> {
 impl GrantRound<'_> {
     fn grant(&mut self, name: &ServiceName, service: &Service, grants: &mut SizeGrants) {
         let state = self.state;
-        let seen = self.seen;
-        let now = self.now;
         let Some(record) = state.services.get(name) else { return };
         if state.waiting_for_size(name).next().is_none() {
             grants.insert(name.clone(), Vec::new());
@@ -117,10 +117,10 @@ impl GrantRound<'_> {
         let quota = service.namespace.as_ref().and_then(|namespace| self.planner.free_quota_in(namespace));
         let mut unlimited = Size { cpu: Cpu::from_millis(u64::MAX), memory: Bytes::new(u64::MAX) };
         let quota = quota.map_or(&mut unlimited, |(namespace, left)| self.quotas.entry(namespace).or_insert(left));
-        let is_rolling = record.rollout.is_in_progress() && !record.rollout.is_inactive();
         let was_killed = record.sizes.as_ref().is_some_and(|sizes| sizes.killed.is_some());
-        let mut restarts = None;
-        for (index, node, unit) in state.waiting_for_size(name) {
+        let mut waiting: Vec<_> = state.waiting_for_size(name).collect();
+        waiting.sort_by_cached_key(|(index, ..)| self.budget.view(&ReplicaId::new(name.clone(), *index)).is_active());
+        for (index, node, unit) in waiting {
             let replica = ReplicaId::new(name.clone(), index);
             let room = self.nodes.entry(node.clone()).or_insert_with(|| free_capacity_on(state, self.planner, node));
             let from = record.size_of(index, unit);
@@ -136,15 +136,11 @@ impl GrantRound<'_> {
             if to == from {
                 continue;
             }
-            if unit.resize_needs_restart(from, to)
-                && ReplicaView::new(state, seen, replica, service.update.healthy_for, now).health != ReplicaHealth::Down
-            {
-                let left = restarts
-                    .get_or_insert_with(|| disruption_budget(state, seen, self.planner.desired_replicas(), name, now));
-                if is_rolling || *left == 0 {
+            if unit.resize_needs_restart(from, to) {
+                let waits = self.budget.view(&replica).serves() && self.budget.check_no_rollout(name).is_err();
+                if waits || self.budget.take(&[replica]).is_err() {
                     continue;
                 }
-                *left -= 1;
             }
             *room = less_growth(*room, from, to);
             *quota = less_growth(*quota, from, to);

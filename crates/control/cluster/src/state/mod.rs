@@ -81,8 +81,8 @@ pub use volumes::backups::{
     BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, TaskRecord, VolumeToRestore,
 };
 pub use volumes::{
-    MoveAbort, Recovery, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep,
-    VolumeTable, VolumeUpdate,
+    MoveAbort, Recovery, StoreCopy, StoreError, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord,
+    VolumeSpecError, VolumeStep, VolumeTable, VolumeUpdate,
 };
 
 use std::collections::{BTreeMap, VecDeque};

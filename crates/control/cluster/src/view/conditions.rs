@@ -286,17 +286,29 @@ fn unhealthy(state: &State, seen: &Observations, service: &ServiceStatus) -> Opt
         return Some(new(ConditionKind::CrashLoop, Page, message).hint(hint));
     }
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.state == RolloutState::Progressing);
-    let is_expected = rollout.is_some_and(|rollout| rollout.from.is_none() || *healthy > 0);
-    if *healthy > 0 && !is_expected && has_only_standbys(seen, service) {
+    let is_first = rollout.is_some_and(|rollout| rollout.from.is_none());
+    if *healthy > 0 && !is_first && has_only_standbys(seen, service) {
         let condition = new(ConditionKind::ServiceDown, Page, format!("{name} has standbys, but no active replica"));
         return Some(condition.hint(format!("`icefield logs {name}` may say why")));
     }
-    if healthy >= desired || is_expected {
+    if healthy >= desired || is_first {
         return None;
     }
     // Not all nodes have sent a new leader a heartbeat yet.
     let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
-    let failing = service.replicas.iter().filter(is_known).find(|replica| !replica.state.is_successful())?;
+    // A rollout excuses the replicas that it is replacing, until they fail.
+    let is_excused = |replica: &&ReplicaStatus| {
+        let rollout =
+            state.services.get(name).map(|record| &record.rollout).filter(|_| rollout.is_some() && *healthy > 0);
+        rollout.is_some_and(|rollout| {
+            rollout.is_extra(replica.index)
+                || rollout.advanced.contains(&replica.index)
+                    && !matches!(replica.state, ReplicaState::Unhealthy | ReplicaState::Failed)
+                    && replica.node.as_ref().is_none_or(|node| state.is_available(node))
+        })
+    };
+    let mut unexpected = service.replicas.iter().filter(is_known).filter(|replica| !is_excused(replica));
+    let failing = unexpected.find(|replica| !replica.state.is_successful())?;
     let cause = describe(failing);
     let condition = match healthy {
         0 => new(ConditionKind::ServiceDown, Page, format!("{name} has no healthy replica ({cause})")),

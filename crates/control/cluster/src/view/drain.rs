@@ -23,7 +23,7 @@ pub fn drain_report(state: &State, seen: &Observations, node: &Name, now: Timest
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{DrainOutcome, DrainWait, NodeAction, NodeState, PinReason, ReplicaState, RunCause};
+    use icefield_api::{DisruptionWait, DrainOutcome, NodeAction, NodeState, PinReason, ReplicaState, RunCause};
     use icefield_placement::{Assignment, Change, ChangeKind};
     use icefield_spec::{Job, Service, Spec, Spread, Volume};
 
@@ -70,13 +70,16 @@ mod tests {
         }
         let to: Name = name("n2");
         let moves =
-            |stops_first| DrainOutcome::Moves { to: to.clone(), stops_first, waits_for: Some(DrainWait::Rollout) };
+            |stops_first| DrainOutcome::Moves { to: to.clone(), stops_first, waits_for: Some(DisruptionWait::Rollout) };
         let fates = unseen(&sample);
         let names: Vec<&str> = fates.iter().map(|(replica, _)| replica.as_str()).collect();
         assert_eq!(names, ["api/0", "db/0", "log/0", "one/0", "web/0"]);
         assert_eq!(fates[0].1, moves(false));
-        assert_eq!(fates[1].1, DrainOutcome::Stops { reason: PinReason::Volumes });
-        assert_eq!(fates[2].1, DrainOutcome::Stops { reason: PinReason::Daemon });
+        assert_eq!(
+            fates[1].1,
+            DrainOutcome::Stops { reason: PinReason::Volumes, waits_for: Some(DisruptionWait::Rollout) }
+        );
+        assert_eq!(fates[2].1, DrainOutcome::Stops { reason: PinReason::Daemon, waits_for: None });
         assert_eq!(fates[3].1, moves(true));
         let DrainOutcome::Stays { obstacles } = &fates[4].1 else { panic!("{fates:?}") };
         assert_eq!(obstacles.len(), 1, "{obstacles:?}");
@@ -121,7 +124,10 @@ mod tests {
             }
         };
         assert_eq!(waits_for(ReplicaState::Healthy), None);
-        assert_eq!(waits_for(ReplicaState::Unhealthy), Some(DrainWait::Health));
+        assert_eq!(
+            waits_for(ReplicaState::Unhealthy),
+            Some(DisruptionWait::Unavailable { replica: "web/1".parse().unwrap() })
+        );
         let report = drain_report(&sample.state, &Observations::new(time(0)), &name("n1"), time(0)).unwrap();
         assert_eq!((report.state, report.is_done()), (NodeState::Draining, false));
     }

@@ -1,10 +1,10 @@
-use icefield_api::{RolloutHistory, RolloutState, RolloutStatus, SCHEMA};
+use icefield_api::{QueuedRestart, RolloutHistory, RolloutState, RolloutStatus, SCHEMA};
 use icefield_placement::ReplicaId;
 use icefield_spec::{ReplicaIndex, ServiceName};
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{DesiredReplicas, waits_for};
+use crate::reconcile::{Budget, DesiredReplicas, waits_for};
 use crate::state::ServiceRecord;
 
 /// Returns the status of the last rollout of `service`; `None` if there is no such service.
@@ -41,7 +41,13 @@ pub(super) fn status_of(
         }
         _ => rollout.message.clone(),
     };
+    let mut budget = Budget::new(state, seen, wanted, seen.last_tick());
+    let queued = |index: &ReplicaIndex| QueuedRestart {
+        index: *index,
+        waits_for: budget.take(&[ReplicaId::new(name.clone(), *index)]).err(),
+    };
     RolloutStatus {
+        queued_restarts: record.queued_restarts.iter().map(queued).collect(),
         from: rollout.from,
         to: rollout.to,
         state: rollout.state,

@@ -8,7 +8,7 @@ use icefield_api::{
 };
 use icefield_placement::ReplicaId;
 use icefield_plan::{BackupTaskId, Generation, GenerationNumber, PlannedReplica, VolumeId};
-use icefield_spec::{Bytes, Cpu, Millis, Timestamp};
+use icefield_spec::{Bytes, Cpu, Membership, Millis, Timestamp};
 
 use crate::process::Process;
 use crate::restic::Restic;
@@ -179,7 +179,7 @@ impl Agent {
     /// Starts new replicas; singletons only while it may run them.
     fn start(&mut self, now: u64) {
         let Some(plan) = self.newest.as_ref().map(|generation| &generation.config) else { return };
-        for (replica, PlannedReplica { restart, volumes, .. }) in &plan.replicas {
+        for (replica, PlannedReplica { restart, volumes, lineage, .. }) in &plan.replicas {
             let unit = &plan.unit(replica).expect("a plan holds the unit of each of its replicas").unit;
             for (key, planned) in volumes {
                 let (owner, key) = VolumeOwner::of(replica, unit.once).resolve(unit, key);
@@ -198,9 +198,11 @@ impl Agent {
                 continue;
             }
             let fence = unit.is_singleton().then_some(self.fence);
-            self.processes
-                .entry(replica.clone())
-                .or_insert_with(|| Process::start(unit, replica.index.get(), *restart, fence, now));
+            self.processes.entry(replica.clone()).or_insert_with(|| {
+                let mut process = Process::start(unit, replica.index.get(), *restart, fence, now);
+                process.is_joining = lineage.is_some_and(|lineage| lineage.membership == Membership::Joining);
+                process
+            });
         }
     }
 

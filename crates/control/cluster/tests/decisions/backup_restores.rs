@@ -14,7 +14,7 @@ use crate::agent::Agent;
 use crate::backups::{
     back_up, backups, conditions, database, holder, lose, one_database, owner, request, step, to_directory,
 };
-use crate::declare::{name, spec, store};
+use crate::declare::{members, name, spec, store};
 use crate::volumes::{self, assert_condition, assert_refused, data_of};
 use crate::world::World;
 
@@ -140,9 +140,9 @@ fn a_new_target_that_never_worked_does_not_block_a_restore() {
 }
 
 #[test]
-fn all_replicas_stop_before_any_starts_on_the_same_snapshot() {
-    let policy = BackupPolicy { replicated: true, ..to_directory("/a") };
-    let mut world = World::settled(&spec(3, &[("db", database(3, policy))]));
+fn all_members_of_a_store_stop_before_one_starts_on_the_snapshot() {
+    let db = Service { backups: [(name("data"), to_directory("/a"))].into(), ..members("v1", 3) };
+    let mut world = World::settled(&spec(3, &[("db", db)]));
     let snapshot = back_up(&mut world, "db").unwrap();
     assert_eq!(world.restic.finished, 1);
     assert_impossible(&world, latest("db/1"), "`icefield backup restore db` restores all");
@@ -153,9 +153,38 @@ fn all_replicas_stop_before_any_starts_on_the_same_snapshot() {
     assert_eq!((phase(&world, "db"), world.healthy("db")), (RestorePhase::Stopping, 1));
     world.change_leader();
     world.until(30_000, World::is_settled);
+    assert_eq!(["db/0", "db/1", "db/2"].map(|replica| origins(&world, replica)), [vec![snapshot], vec![], vec![]]);
     for replica in ["db/0", "db/1", "db/2"] {
-        assert_eq!(origins(&world, replica), std::slice::from_ref(&snapshot));
+        assert_eq!(orphans(&world, replica), [OrphanReason::Replaced]);
     }
+
+    let previous = world.state.volumes.of(&owner("db/1"))[0].clone();
+    world.propose(Command::Scale { at: world.time(), service: name("db"), replicas: Some(0) });
+    world.run(1_000);
+    let mut choice =
+        VolumeChoice { owner: owner("db/1"), node: previous.node, id: Some(previous.id), allow_outdated: false };
+    assert_refused(
+        volumes::step(&mut world, VolumeStep::Use(choice.clone())),
+        "older than those of the other replicas",
+    );
+    choice.allow_outdated = true;
+    assert!(matches!(volumes::step(&mut world, VolumeStep::Use(choice)), Applied::Done(_)));
+    assert_eq!(world.state.volumes.members(&name("db")).len(), 1, "the restore is undone for all");
+}
+
+#[test]
+fn a_store_is_restored_while_a_node_is_lost_but_not_with_other_immutable_settings() {
+    let backed_up = |service| Service { backups: [(name("data"), to_directory("/a"))].into(), ..service };
+    let mut other = backed_up(members("v1", 1));
+    other.unit.store.as_mut().unwrap().immutable.insert("format".into(), "2".into());
+    let mut world = World::settled(&spec(3, &[("db", backed_up(members("v1", 3))), ("other", other)]));
+    let snapshot = back_up(&mut world, "db").unwrap();
+    assert_impossible(&world, RestoreRequest { from: Some(owner("db")), ..latest("other") }, r#"format = "1""#);
+    let node = world.node_of("db/0").unwrap();
+    lose(&mut world, &node);
+    begin(&mut world, latest("db"));
+    world.until(10_000, |world| phase(world, "db") == RestorePhase::Done && world.healthy("db") >= 2);
+    assert_eq!(origins(&world, "db/1"), [snapshot]);
 }
 
 #[test]

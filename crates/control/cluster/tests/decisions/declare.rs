@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use icefield_spec::{
-    Bytes, Cpu, Machine, Millis, Node, Revision, Rules, Run, Service, Share, Spec, Spread, Strategy, Unit, Update,
-    Volume, Wait,
+    Bytes, Cpu, Health, Machine, Millis, Node, Probe, Revision, Rules, Run, Service, Share, Spec, Spread, Store,
+    Strategy, Unit, Update, Volume, Wait,
 };
 
 pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
@@ -28,6 +28,14 @@ pub(crate) fn store(version: &str, replicas: u32) -> Service {
     let mut store = service(version, replicas);
     store.unit.volumes.insert(name("data"), Volume::default());
     store
+}
+
+/// Returns a store like `postgres()`: a single server, or a program that runs with three members, of which one is active.
+pub(crate) fn members(version: &str, replicas: u32) -> Service {
+    let mut service = store(version, replicas);
+    service.unit.store = Some(Store { replicas: [replicas].into(), immutable: [("format".into(), "1".into())].into() });
+    service.unit.active = (replicas > 1).then(|| Health::new(Probe::Exec { command: vec!["is-primary".into()] }));
+    service
 }
 
 /// Returns the same service as a singleton: each replica runs at most once at any time.

@@ -29,6 +29,11 @@ pub(crate) struct Process {
     index: u32,
     /// The time at which its supervisor kills it, if it is a singleton.
     pub(crate) fence: Option<u64>,
+    /// The result of its `active` check, if it has one.
+    pub(crate) active: Option<bool>,
+    /// True while it cannot become healthy, because its store has no active member to copy from.
+    pub(crate) is_joining: bool,
+    pub(crate) needs_reload: bool,
 }
 
 impl Process {
@@ -48,6 +53,9 @@ impl Process {
             policy: unit.restart,
             index,
             fence,
+            active: unit.active.as_ref().map(|_| false),
+            is_joining: false,
+            needs_reload: false,
         }
     }
 
@@ -90,7 +98,7 @@ impl Process {
             ReplicaState::Starting if self.version.ends_with("never") && age >= WARM_UP => {
                 self.turn(ReplicaState::Unhealthy, now);
             }
-            ReplicaState::Starting if age >= WARM_UP => self.turn(ReplicaState::Healthy, now),
+            ReplicaState::Starting if age >= WARM_UP && !self.is_joining => self.turn(ReplicaState::Healthy, now),
             _ => {}
         }
     }
@@ -129,8 +137,9 @@ impl Process {
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
             oom_kills: 0,
             crash_loop: false,
-            active: None,
+            active: self.active,
             oversized_volume: None,
+            needs_reload: self.needs_reload,
             unit_failures: self.version.split_once("-unit-").map(|(_, state)| {
                 let units = |wanted| if state == wanted { "dump.service" } else { "" }.into();
                 Box::new(UnitFailures { failed: units("failed"), restarting: units("restarting") })

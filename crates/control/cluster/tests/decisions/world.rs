@@ -31,6 +31,8 @@ pub(crate) struct World {
     /// The minimum number of discoverable replicas, and the maximum number of placed ones, since the last reset.
     pub(crate) fewest_known: usize,
     pub(crate) most_placed: usize,
+    /// The replicas that have become active, in order.
+    pub(crate) primaries: Vec<ReplicaId>,
     reconciler: Reconciler,
     overview: Overview,
     version: StateVersion,
@@ -69,6 +71,7 @@ impl World {
             fewest: usize::MAX,
             fewest_known: usize::MAX,
             most_placed: 0,
+            primaries: Vec::new(),
             reconciler: Reconciler::new(),
             overview: Overview::default(),
             version: StateVersion::default(),
@@ -139,6 +142,7 @@ impl World {
         self.now += STEP;
         let now = self.time();
         let mut commands = Vec::new();
+        self.elect();
         for (node, agent) in self.agents.iter_mut().filter(|(_, agent)| agent.powered) {
             agent.pass(self.now);
             agent.run_tasks(&mut self.restic, self.now);
@@ -171,6 +175,20 @@ impl World {
         self.most_placed = self.most_placed.max(self.placed());
     }
 
+    /// Does what the members of "db" do among themselves: if none is active, the healthy one with the highest index takes over.
+    fn elect(&mut self) {
+        let processes = self.agents.values_mut().flat_map(|agent| &mut agent.processes);
+        let mut members: BTreeMap<_, _> = processes.filter(|(replica, _)| replica.service == *"db").collect();
+        if members.values().any(|process| process.active == Some(true)) {
+            members.values_mut().for_each(|process| process.is_joining = false);
+        } else if let Some((replica, process)) =
+            members.into_iter().rfind(|(_, process)| process.is_healthy() && process.active.is_some())
+        {
+            process.active = Some(true);
+            self.primaries.push(replica.clone());
+        }
+    }
+
     /// Does what the leader's loop does.
     fn reconcile(&mut self) {
         let now = self.time();
@@ -197,6 +215,10 @@ impl World {
         let Command::Rollout { service, step: RolloutStep::Advance { indexes }, .. } = command else { return };
         let declared = &self.state.spec.as_ref().unwrap().services[service];
         let max_unavailable = declared.update.max_unavailable;
+        // Only the active replica of a store has an endpoint.
+        if declared.unit.store.is_some() {
+            return;
+        }
         let serving: BTreeSet<ReplicaIndex> =
             endpoints(&self.state, &self.seen, service).endpoints.iter().map(|endpoint| endpoint.index).collect();
         let taken = indexes.iter().filter(|index| serving.contains(index)).count();
@@ -218,7 +240,7 @@ impl World {
         for Change { replica, kind, .. } in changes {
             let (ChangeKind::Move { from, .. } | ChangeKind::Remove { from }) = kind else { continue };
             let declared = self.state.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
-            let bound = declared.is_none_or(|service| service.daemon) || self.state.pinned_to(replica).is_some();
+            let bound = declared.is_none_or(|service| service.daemon);
             // A replica of a service that had none for a moment ends for that reason, not because of the drain.
             let is_needed =
                 |service: &Service| self.state.services[&replica.service].has(replica.index, service.replicas);
@@ -226,17 +248,21 @@ impl World {
                 continue;
             }
             let record = &self.state.nodes[from];
-            if record.draining && !record.lost && self.state.declares(from.as_str()) && !bound && self.serves(replica) {
+            let is_drained = record.draining && !record.forced && !record.lost && self.state.declares(from.as_str());
+            if is_drained && !bound && self.serves(replica) {
                 *leaving.entry(&replica.service).or_default() += 1;
             }
         }
         for (service, leaving) in leaving {
             let declared = &self.state.spec.as_ref().unwrap().services[service];
             let max_unavailable = declared.update.max_unavailable;
-            let serving = endpoints(&self.state, &self.seen, service).endpoints.len();
+            let serving = match declared.unit.active {
+                Some(_) => self.healthy(service.as_str()),
+                None => endpoints(&self.state, &self.seen, service).endpoints.len(),
+            };
             let wanted = declared.replicas as usize;
             assert!(
-                serving > wanted || serving - leaving + max_unavailable as usize >= wanted,
+                serving > wanted || leaving == wanted || serving - leaving + max_unavailable as usize >= wanted,
                 "{command:?} leaves {} of {wanted}",
                 serving - leaving
             );

@@ -306,7 +306,7 @@ impl<'a> Autoscaler<'a> {
         let without_downtime = |outcome: &DrainOutcome| {
             matches!(
                 outcome,
-                DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon }
+                DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon, .. }
             )
         };
         for node in candidates {

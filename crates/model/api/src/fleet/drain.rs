@@ -30,7 +30,8 @@ impl DrainReport {
 
     /// Returns the replicas whose data is on the node. They are down until the node is uncordoned.
     pub fn unavailable_replicas(&self) -> impl Iterator<Item = &ReplicaId> {
-        let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { reason: PinReason::Volumes };
+        let down =
+            |row: &&DrainedReplica| matches!(row.outcome, DrainOutcome::Stops { reason: PinReason::Volumes, .. });
         self.replicas.iter().filter(down).map(|row| &row.replica)
     }
 }
@@ -57,12 +58,15 @@ pub enum DrainOutcome {
         stops_first: bool,
         /// The condition that currently blocks the eviction.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        waits_for: Option<DrainWait>,
+        waits_for: Option<DisruptionWait>,
     },
     /// The replica is stopped after all others are evicted, and restarted when the node is uncordoned.
     Stops {
         /// The reason the replica is pinned to the node.
         reason: PinReason,
+        /// The condition that currently blocks the stop.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        waits_for: Option<DisruptionWait>,
     },
     /// The replica fits on no other node, which blocks the drain.
     Stays {
@@ -83,14 +87,29 @@ pub enum PinReason {
     Volumes,
 }
 
-/// A condition that delays a replica's eviction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum DrainWait {
-    /// The end of its service's rollout.
+/// The reason why planned work cannot stop a replica yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "reason", rename_all = "kebab-case")]
+pub enum DisruptionWait {
+    /// Its service is being rolled out.
     Rollout,
-    /// The service needs more healthy replicas before this one can be evicted.
-    Health,
+    /// Its service already has as many unavailable replicas as `max_unavailable` allows.
+    Unavailable {
+        /// One of those replicas.
+        replica: ReplicaId,
+    },
+    /// More replicas than `max_unavailable` would have to stop together.
+    TooMany,
+}
+
+impl std::fmt::Display for DisruptionWait {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Rollout => f.write_str("waiting for its rollout to finish"),
+            Self::Unavailable { replica } => write!(f, "waiting for {replica} to be ready, because of max_unavailable"),
+            Self::TooMany => f.write_str("blocked, because more replicas than max_unavailable would stop together"),
+        }
+    }
 }
 
 /// A replica that moves from one node to another.

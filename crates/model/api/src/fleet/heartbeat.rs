@@ -274,6 +274,9 @@ pub struct ReplicaReport {
     /// True if it passes its unit's `active` check, and false for a standby. Absent without such a check, or until its result is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<bool>,
+    /// True if a file with `reload = restart()` has changed since its process started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_reload: bool,
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,

@@ -45,6 +45,8 @@ pub enum NodeAction {
     Cordon,
     /// Cordon the node and evict all replicas.
     Drain,
+    /// Drain the node without waiting for the disruption budgets of services.
+    ForceDrain,
     /// Mark the node schedulable again.
     Uncordon,
     /// Roll back to the last NixOS system that was healthy on the node, and keep it until the node's base gets another one.

@@ -169,6 +169,9 @@ pub struct RolloutStatus {
     /// The number of replicas that are healthy with a new process; absent unless the service is being restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted: Option<u32>,
+    /// The requested restarts of single replicas that have not begun.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queued_restarts: Vec<crate::QueuedRestart>,
     /// The time of its last transition (step, pause or completion), in Unix milliseconds.
     pub since: Timestamp,
     /// The rollout's start time, in Unix milliseconds.

@@ -30,11 +30,11 @@ pub struct Backups {
 /// The state of one volume's backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStatus {
-    /// The volume's owner. It has no index if all replicas of a service share their backups (`replicated`).
+    /// The volume's owner. It has no index in a store, whose replicas share their backups.
     pub owner: VolumeOwner,
     /// The volume's key.
     pub key: Name,
-    /// True if the volume is needed, but missing on its node or on a node that was removed. With `replicated`, all copies are.
+    /// True if the volume is needed, but missing on its node or on a node that was removed. In a store, all copies are.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
     /// The cron expression of its backups; absent if none are declared.

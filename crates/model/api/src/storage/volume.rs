@@ -57,6 +57,9 @@ pub struct VolumeMoveStatus {
     /// The progress; absent until the other node has begun to copy, and once it has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<CopyProgress>,
+    /// The condition that keeps the replica from stopping for the last changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<crate::DisruptionWait>,
 }
 
 /// The state of a volume.
@@ -95,6 +98,8 @@ pub enum OrphanReason {
     ScaledDown,
     /// The owner no longer declares this key. It gets the volume back with the key, unless it is pinned to another node by then.
     Detached,
+    /// Its replica has left its store. The store continues without this copy.
+    Retired,
     /// An operator released the volume.
     Released,
     /// A restore from a backup has replaced it.
@@ -197,6 +202,7 @@ impl fmt::Display for OrphanReason {
             Self::Undeclared => "no longer declared",
             Self::ScaledDown => "scaled down",
             Self::Detached => "detached",
+            Self::Retired => "retired from its store",
             Self::Released => "released",
             Self::Replaced => "replaced by a restore",
             Self::RestoreAborted => "written by an aborted restore",

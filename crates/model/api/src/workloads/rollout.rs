@@ -37,16 +37,36 @@ pub enum RolloutAction {
     Retry,
     /// Restart all replicas where they are, a few at a time.
     Restart,
-    /// Restart this replica at once.
+    /// Restart this replica as soon as the disruption budget allows it.
     RestartReplica(ReplicaIndex),
+    /// Restart this replica at once.
+    ForceRestartReplica(ReplicaIndex),
     /// Roll back to this revision. It must still be stored, and all replicas must have been ready with it.
     UndoTo(Revision),
+}
+
+/// The restart of a replica that waits for the disruption budget.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QueuedRestart {
+    /// The replica's index.
+    pub index: ReplicaIndex,
+    /// The condition that blocks it; absent if it is about to begin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<crate::DisruptionWait>,
 }
 
 impl RolloutAction {
     /// Returns true if the action is allowed while no rollout is in progress.
     pub const fn is_allowed_when_idle(self) -> bool {
-        matches!(self, Self::Retry | Self::Undo | Self::UndoTo(_) | Self::Restart | Self::RestartReplica(_))
+        matches!(
+            self,
+            Self::Retry
+                | Self::Undo
+                | Self::UndoTo(_)
+                | Self::Restart
+                | Self::RestartReplica(_)
+                | Self::ForceRestartReplica(_)
+        )
     }
 }
 

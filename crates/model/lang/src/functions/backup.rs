@@ -39,12 +39,6 @@ pub(crate) static BACKUP: Function = Function {
                 "None",
                 "A command whose output is backed up instead of the volume's files.",
             ),
-            optional(
-                "replicated",
-                "True",
-                "False",
-                "True if all replicas hold the same data. They then have one repository, and any ready replica is backed up.",
-            ),
         ],
         example: "volumes = {\"data\": volume(backup = backup(schedule = \"0 * * * *\"))}",
     },
@@ -59,7 +53,6 @@ pub(crate) static BACKUP: Function = Function {
                 None => schedule(arg).map(Some),
             }),
             dump: call.field("dump", dump),
-            replicated: call.field_or("replicated", false, |arg| arg.flag()),
         };
         Outcome::component(call.if_valid(Some(Component::Backup(Box::new(policy)))))
     },

@@ -107,6 +107,12 @@ pub(crate) static SERVICE: Function = Function {
                  standbys, and stay healthy.",
             ),
             optional(
+                "store",
+                "store(replicas = [3])",
+                "None",
+                "A store(), if all replicas hold copies of the same data. They then share their backups, and join and leave one at a time.",
+            ),
+            optional(
                 "singleton",
                 "True",
                 "False",

@@ -129,6 +129,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
         health: call.field("health", health),
         liveness: call.field("liveness", health),
         active: call.field("active", health),
+        store: call.field("store", super::volume::store),
         singleton: call.field_or("singleton", false, |arg| arg.flag()),
         restart: call.field_or("restart", RestartPolicy::default(), restart),
         drain: call.field_or("drain", Unit::default_drain(), |arg| arg.millis()),

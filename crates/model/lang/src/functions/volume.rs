@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{BackupPolicy, Name, NamedVolume, Volume, VolumeSource};
+use icefield_spec::{BackupPolicy, Name, NamedVolume, Store, Volume, VolumeSource};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::{Component, DeclaredVolume};
-use crate::docs::{FunctionDoc, optional, positional};
+use crate::docs::{FunctionDoc, optional, positional, required};
 use crate::report::Report;
 
 pub(crate) static VOLUME: Function = Function {
@@ -102,6 +102,43 @@ pub(crate) static RBD: Function = Function {
         volume_of(given.map(|(pool, image)| VolumeSource::Rbd { pool, image, filesystem, size }))
     },
 };
+
+pub(crate) static STORE: Function = Function {
+    doc: FunctionDoc {
+        name: "store",
+        summary: "Declares that all replicas of a service hold copies of the same data, like the members of a database.",
+        parameters: &[
+            required(
+                "replicas",
+                "[1, 3, 5]",
+                "The replica counts that the program can run with. Zero is always valid.",
+            ),
+            optional(
+                "immutable",
+                "{\"shards\": \"16\"}",
+                "{}",
+                "The settings that cannot change once there is data. A change is refused before anything restarts.",
+            ),
+        ],
+        example: "store = store(replicas = [3, 5])",
+    },
+    call: |call| {
+        let replicas = call.field("replicas", |arg| arg.items(|item| item.integer(1, Store::MAX_REPLICAS.into())));
+        let immutable = call.field_or("immutable", Vec::new(), |arg| arg.entries(|_, value| value.text()));
+        let store = replicas.map(|replicas| Store {
+            replicas: replicas.into_iter().collect(),
+            immutable: immutable.into_iter().collect(),
+        });
+        Outcome::component(call.if_valid(store.map(Component::Store)))
+    },
+};
+
+pub(super) fn store(arg: &Arg<'_, '_>) -> Option<Store> {
+    arg.component("a call to store()", |component| match component {
+        Component::Store(store) => Some(store),
+        _ => None,
+    })
+}
 
 fn volume_of<'v>(source: Option<VolumeSource>) -> Outcome<'v> {
     Outcome::component(source.map(|source| Component::Volume(Volume { source, ..Volume::default() }.into())))

@@ -48,8 +48,8 @@ impl Check<'_> {
             self.report(at, "the cluster's backup needs a target outside the cluster").help =
                 Some("use s3_target(), sftp_target() or directory_target()".into());
         }
-        if policy.dump.is_some() || policy.replicated {
-            self.report(at, "only the backup of a volume can have dump or replicated");
+        if policy.dump.is_some() {
+            self.report(at, "only the backup of a volume can have a dump");
         }
     }
 
@@ -73,12 +73,12 @@ impl Check<'_> {
                     Some("keep data that must outlive its node in a service with replicas".into());
             }
             self.backup_policy(at, policy, name.namespace().is_some());
-            if policy.dump.is_some() || policy.replicated {
+            if policy.dump.is_some() {
                 if service.is_none() {
-                    self.report(at, "a job's volume cannot have dump or replicated").help =
+                    self.report(at, "a job's volume cannot have a dump").help =
                         Some("remove it: the files are backed up between runs".into());
                 } else if volume.shared.is_some() {
-                    self.report(at, "a shared volume cannot have dump or replicated").help =
+                    self.report(at, "a shared volume cannot have a dump").help =
                         Some("remove it: the files are backed up once for all users".into());
                 }
             }

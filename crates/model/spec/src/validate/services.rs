@@ -27,6 +27,7 @@ impl<'a> Check<'a> {
                 Some("declare a program that runs to completion as a job".into());
         }
         self.exclusive_volumes(&path, service);
+        self.store(&path, service);
         self.backups(name, &service.unit, &service.backups);
         self.dependencies(&path, &service.after);
         self.rules(&path, service);

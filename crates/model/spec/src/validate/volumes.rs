@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use super::totals::volumes;
-use crate::{Amount, Bytes, Name, NamedVolume, Service, Unit, Volume, VolumeSource};
+use crate::{Amount, Bytes, Name, NamedVolume, Service, Store, Unit, Volume, VolumeSource};
 
 /// The smallest size of a volume. Below it, the unit was probably omitted.
 const MIN_SIZE: Bytes = Bytes::new(4096);
@@ -101,6 +101,29 @@ impl Check<'_> {
         let message = format!("volume {:?} can only be mounted by one replica", name.as_str());
         self.report(format!("{path}.volumes.{name}"), message).help =
             Some("set replicas = 1, or use nfs() with shared = True".into());
+    }
+
+    /// Checks the declaration of a store, and that the service has one of its replica counts.
+    pub(super) fn store(&mut self, path: &str, service: &Service) {
+        let Some(store) = &service.unit.store else { return };
+        let at = format!("{path}.store");
+        let length: usize = store.immutable.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if service.daemon || service.unit.own_volumes().next().is_none() {
+            self.report(at, "a store needs a replica count, and a volume() that is not shared");
+        } else if store.replicas.is_empty()
+            || !store.replicas.iter().all(|count| (1..=Store::MAX_REPLICAS).contains(count))
+        {
+            self.report(at, format!("a store needs replica counts from 1 to {}", Store::MAX_REPLICAS));
+        } else if length > Store::MAX_IMMUTABLE_LEN {
+            self.report(
+                at,
+                format!("the immutable settings have {length} bytes; the limit is {}", Store::MAX_IMMUTABLE_LEN),
+            );
+        } else if !store.allows(service.replicas) {
+            let message = format!("this store runs with {}, not with {}", store.describe_replicas(), service.replicas);
+            self.report(format!("{path}.replicas"), message).help =
+                Some("if its program supports that count, change `replicas` in the file".into());
+        }
     }
 
     /// Reports duplicate volume names within a namespace, and names on non-local volumes.

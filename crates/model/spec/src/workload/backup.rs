@@ -23,9 +23,6 @@ pub struct BackupPolicy {
     /// A command whose output is backed up instead of the volume's files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dump: Option<Dump>,
-    /// True if all replicas hold the same data. They then have one repository, and any ready replica is backed up.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub replicated: bool,
 }
 
 impl BackupPolicy {
@@ -42,7 +39,6 @@ impl Default for BackupPolicy {
             target: None,
             verify: Some(in_utc("0 5 * * 0")),
             dump: None,
-            replicated: false,
         }
     }
 }

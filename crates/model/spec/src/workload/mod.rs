@@ -13,6 +13,7 @@ pub(crate) mod schedule;
 pub(crate) mod secret_variable;
 pub(crate) mod service;
 pub(crate) mod stop;
+pub(crate) mod store;
 pub(crate) mod unit;
 pub(crate) mod update;
 pub(crate) mod variables;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, MemoryLimit, Millis, Name, NixosContainer, Port,
     Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVariable, SecretVersion, ServiceRef,
-    Stop, SystemUser, Volume,
+    Stop, Store, SystemUser, Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -77,6 +77,9 @@ pub struct Unit {
     /// The check that selects the healthy replicas that get traffic. Those that fail it are standbys, and stay healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<Health>,
+    /// The limits of a service whose replicas hold copies of the same data in their local volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<Store>,
     /// True if each replica may run at most once at any time, whatever fails. A node that cannot renew its lease kills
     /// the replica before any other node starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -134,6 +137,7 @@ impl Unit {
             health: None,
             liveness: None,
             active: None,
+            store: None,
             singleton: false,
             restart: RestartPolicy::default(),
             drain: Self::default_drain(),

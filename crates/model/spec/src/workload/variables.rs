@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use crate::{ConfigFile, FileContent, Name, ReplicaIndex, Revision, Run, ServiceName, ServiceRef, Unit};
+use crate::{ConfigFile, FileContent, Lineage, Name, ReplicaIndex, Revision, Run, ServiceName, ServiceRef, Unit};
 
 /// The inputs for computing a replica's environment variables.
 #[derive(Debug, Clone)]
@@ -13,6 +13,8 @@ pub struct ReplicaContext<'a> {
     pub uses: &'a BTreeMap<ServiceRef, ServiceName>,
     /// The replica's index.
     pub index: ReplicaIndex,
+    /// The replica's place in its store, if a cluster keeps track of that.
+    pub lineage: Option<Lineage>,
     /// The node that the replica runs on.
     pub node: &'a Name,
     /// The address that the replica should listen on.
@@ -83,6 +85,8 @@ fn port_variable(port: &Name) -> String {
 const PACKAGE: &str = "PACKAGE";
 /// The name of the variable with the address of a container or virtual machine.
 const IP: &str = "ICEFIELD_IP";
+/// The names of the variables with the [`Lineage`] of a store's replica.
+const OF_STORES: [&str; 2] = ["ICEFIELD_LINEAGE", "ICEFIELD_MEMBERSHIP"];
 
 /// Returns the name of the variable for a volume: `VOLUME_DATA` for `data`.
 fn volume_variable(volume: &Name) -> String {
@@ -118,6 +122,7 @@ impl Unit {
         let fixed = BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned());
         let fixed = fixed.chain(matches!(self.run, Run::Package { .. }).then(|| PACKAGE.to_owned()));
         let fixed = fixed.chain(self.run.is_sandboxed().then(|| IP.to_owned()));
+        let fixed = fixed.chain(self.store.iter().flat_map(|_| OF_STORES.map(str::to_owned)));
         let own = self.ports.keys().map(port_variable).chain(self.volumes.keys().map(volume_variable));
         fixed.chain(own).chain(self.files.keys().map(|path| file_variable(path))).collect()
     }
@@ -146,6 +151,11 @@ pub fn replica_variables(
         BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned()).zip(values).collect();
     given.extend(context.package.map(|directory| (PACKAGE.to_owned(), directory.to_owned())));
     given.extend(unit.run.is_sandboxed().then(|| (IP.to_owned(), context.ip.to_owned())));
+    if unit.store.is_some() {
+        let Lineage { number, membership } = context.lineage.unwrap_or_else(|| Lineage::untracked(context.index));
+        given
+            .extend(OF_STORES.map(str::to_owned).into_iter().zip([number.to_string(), membership.as_str().to_owned()]));
+    }
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {
@@ -287,6 +297,7 @@ mod tests {
             service: &service.clone().into(),
             uses: &BTreeMap::new(),
             index: ReplicaIndex::new(3),
+            lineage: None,
             node: &service,
             address: "10.0.0.1",
             ip: "10.0.0.1",

@@ -19,19 +19,10 @@ impl AgentLoop {
         self.reloads.schedule_check(self.now() + self.config.timings.file_debounce);
     }
 
-    /// Runs the config file updates and staggered restarts that are due.
+    /// Checks the files of running replicas, if that is due.
     pub(super) fn update_files(&mut self) {
-        let now = self.now();
-        if self.reloads.is_due(now) {
+        if self.reloads.is_due(self.now()) {
             self.check_files();
-        }
-        let others_are_healthy = |id: &ReplicaId| {
-            let mut others = self.runs.iter().filter(|(other, _)| other.service == id.service && *other != id);
-            others.all(|(other, _)| self.state.is_healthy(other))
-        };
-        for id in self.reloads.due_restarts(now, others_are_healthy) {
-            tracing::info!(replica = %id, "restarting because a config file changed");
-            self.state.restart(&id);
         }
     }
 
@@ -75,7 +66,7 @@ impl AgentLoop {
         }
     }
 
-    /// Writes the changed files of a running replica, then signals or restarts it according to their reload actions.
+    /// Writes the changed files of a running replica, then signals it or requests its restart according to their reload actions.
     fn write_files(&mut self, id: &ReplicaId, files: &[RenderedFile]) {
         let Some(run) = self.runs.get(id) else { return };
         let reloads = match write_changed(id, files, run.spec.access()) {
@@ -83,12 +74,12 @@ impl AgentLoop {
             Err(error) => return self.report_file_error(id, &error),
         };
         self.state.set_message(id, self.status_message(id));
-        let now = self.now();
         let Some(process) = &run.process else { return };
         for reload in reloads {
             match reload {
                 Reload::Signal { signal } => send_reload_signal(id, process, signal),
-                Reload::Restart => self.reloads.schedule_restart(id, now, &self.config.timings),
+                // Only the leader knows whether the service can spare this replica.
+                Reload::Restart => self.state.request_reload(id),
             }
         }
     }

@@ -16,8 +16,6 @@ pub struct Timings {
     pub port_hijack_delay: Duration,
     /// The debounce interval for config file updates.
     pub file_debounce: Duration,
-    /// The delay per index when a changed file requires restarts: the replica with index `i` waits `i` times this.
-    pub restart_stagger: Duration,
     /// The time after applying a generation from which a crash is no longer blamed on it.
     pub stable_after: Duration,
     /// The time to wait for a newer generation before reapplying the one that the previous agent crashed on.
@@ -40,7 +38,6 @@ impl Default for Timings {
             reset_backoff_after: Duration::from_secs(2),
             port_hijack_delay: Duration::from_secs(60),
             file_debounce: Duration::from_millis(500),
-            restart_stagger: Duration::from_secs(2),
             stable_after: Duration::from_secs(10),
             wait_for_newer: Duration::from_secs(10),
             kill_retry_interval: Duration::from_secs(5),

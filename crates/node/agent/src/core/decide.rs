@@ -152,11 +152,6 @@ fn step(
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { .. }, ReplicaTarget::Run(..)) if replica.must_restart && !waits => {
-            replica.must_restart = false;
-            replica.stop(false, timings, now);
-            Some(Action::Stop { id: id.clone() })
-        }
         (Phase::Up { checks, .. }, _) if checks.liveness.has_failed() => {
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })

@@ -76,10 +76,10 @@ impl NodeState {
         Some(self.replicas.get(id)?.incarnation.as_ref()?.revision)
     }
 
-    /// Makes a running replica restart.
-    pub(crate) fn restart(&mut self, id: &ReplicaId) {
+    /// Reports that a running replica needs a restart to read its files again.
+    pub(crate) fn request_reload(&mut self, id: &ReplicaId) {
         if let Some(replica) = self.replicas.get_mut(id) {
-            replica.must_restart = matches!(replica.phase, Phase::Up { .. });
+            replica.needs_reload = matches!(replica.phase, Phase::Up { .. });
         }
     }
 
@@ -179,6 +179,7 @@ impl NodeState {
                 active: replica.is_active(),
                 oversized_volume: None,
                 unit_failures: None,
+                needs_reload: replica.needs_reload,
                 load_error: None,
                 message: waiting_reason
                     .or_else(|| messages.get(id))

@@ -26,8 +26,8 @@ pub(super) struct Replica {
     pub(super) restarts: u32,
     /// The revision, ports and volumes to start with once the replica is unblocked; `None` if it is not blocked.
     pub(super) waiting_for: Option<Incarnation>,
-    /// True if the process must be restarted even though its revision, ports and volumes are unchanged.
-    pub(super) must_restart: bool,
+    /// True if a file with `reload = restart()` has changed since the process started.
+    pub(super) needs_reload: bool,
     /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
     /// The drain period: the time that the process keeps running after its removal from service discovery.
@@ -92,7 +92,7 @@ impl Replica {
             phase: Phase::Down { due: Some(now), failed: false },
             restarts: 0,
             waiting_for: None,
-            must_restart: false,
+            needs_reload: false,
             grace: Unit::default_stop_grace(),
             drain: Millis::new(0),
             drained_at: None,
@@ -304,7 +304,7 @@ impl Replica {
         self.drained_at = None;
         self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
-        self.must_restart = false;
+        self.needs_reload = false;
         self.exited_cleanly = false;
         self.phase = Phase::Starting { retry_cancel_at: None };
     }

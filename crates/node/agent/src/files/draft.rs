@@ -209,6 +209,7 @@ mod tests {
             service: &service.clone().into(),
             uses: &BTreeMap::new(),
             index: ReplicaIndex::new(3),
+            lineage: None,
             node: &service,
             address: "10.0.0.1",
             ip: "10.0.0.1",

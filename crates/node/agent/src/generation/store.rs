@@ -251,6 +251,7 @@ mod tests {
         );
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
+                lineage: None,
                 revision: Revision::of("unknown"),
                 ip: None,
                 ports: BTreeMap::new(),

@@ -30,8 +30,9 @@ pub(crate) enum CheckFailure {
     NotHttp(String),
     #[error("{0}: more than {max} redirects", max = HttpCheck::MAX_REDIRECTS)]
     Redirects(String),
-    #[error("{request} returned {status}")]
-    Status { request: String, status: u16 },
+    /// `reason` is the start of the response's body, if that is text.
+    #[error("{request} returned {status}{}{reason}", if reason.is_empty() { "" } else { ": " })]
+    Status { request: String, status: u16, reason: String },
     #[error("{request} returned {status} without {text:?}")]
     Content { request: String, status: u16, text: String },
     #[error("gRPC: {0}")]

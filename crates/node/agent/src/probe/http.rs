@@ -168,7 +168,11 @@ impl HttpRequest<'_> {
     fn evaluate(&self, reply: &ProbeResponse) -> Result<(), CheckFailure> {
         let ProbeResponse { status, body, .. } = reply;
         if !self.check.accepts(*status) {
-            return Err(CheckFailure::Status { request: self.describe(), status: *status });
+            return Err(CheckFailure::Status {
+                request: self.describe(),
+                status: *status,
+                reason: body::excerpt(body),
+            });
         }
         match self.check.contains.as_deref() {
             Some(text) if !text.is_empty() && !body.windows(text.len()).any(|part| part == text.as_bytes()) => {

@@ -69,6 +69,7 @@ impl ReplicaPaths {
             service: &id.service,
             uses,
             index: id.index,
+            lineage: node_config.replicas.get(id).and_then(|replica| replica.lineage),
             node: &node_config.node,
             // The node's address does not exist in a separate network namespace.
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },

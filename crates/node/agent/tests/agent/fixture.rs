@@ -221,7 +221,16 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
         node_config.replicas.insert(
             id,
-            PlannedReplica { revision, ip: None, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None },
+            PlannedReplica {
+                revision,
+                ip: None,
+                ports,
+                volumes,
+                lineage: None,
+                restart: 0,
+                uses: BTreeMap::new(),
+                size: None,
+            },
         );
     }
     Generation::new(GenerationNumber::new(number), node_config)

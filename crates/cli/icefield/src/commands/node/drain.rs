@@ -28,6 +28,9 @@ pub(crate) struct DrainArgs {
     /// Skip the confirmation prompt, even if replicas will be down
     #[arg(short, long)]
     yes: bool,
+    /// Do not wait for `max_unavailable` or for rollouts, even if services go down
+    #[arg(long, conflicts_with = "dry_run")]
+    force: bool,
     /// Wait until the node is empty, and show progress
     #[arg(long)]
     wait: bool,
@@ -37,7 +40,7 @@ pub(crate) struct DrainArgs {
 }
 
 pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, CommandError> {
-    let DrainArgs { node, dry_run, json, yes, wait, timeout } = arguments;
+    let DrainArgs { node, dry_run, json, yes, force, wait, timeout } = arguments;
     let report = node::with_hint(client, node, client.drain_report(node).await).await?;
     if *json {
         output::json(&report)?;
@@ -56,9 +59,13 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
     {
         return Err(CommandError::new("not drained"));
     }
-    let status = node::request_action(client, node, NodeAction::Drain).await?;
+    let status =
+        node::request_action(client, node, if *force { NodeAction::ForceDrain } else { NodeAction::Drain }).await?;
     node::print_state(&status)?;
     if !wait || status.state == NodeState::Undeclared {
+        if !report.replicas.is_empty() && status.state == NodeState::Draining {
+            output::line(&format!("before you reboot it, wait with `icefield node drain {node} --wait`"))?;
+        }
         return Ok(0);
     }
     tokio::select! {
@@ -99,7 +106,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             let message =
                 format!("node {node} is not empty after {:.1} s; the drain continues", start.elapsed().as_secs_f64());
             let hint = format!(
-                "keep waiting with `icefield node drain {node} --wait`, or cancel with `icefield node uncordon {node}`"
+                "keep waiting with `icefield node drain {node} --wait`, override the limits with --force, or cancel with `icefield node uncordon {node}`"
             );
             let error = CommandError::new(message).code(exit_code::UNFINISHED).hint(hint);
             return Err(printed.into_iter().fold(error, CommandError::cause));

@@ -303,7 +303,9 @@ fn outcome_message(action: RolloutAction, service: &RolloutTarget, rollout: &Rol
         RolloutAction::Retry => {
             format!("retrying {service}; check progress with `icefield rollout status {service}`")
         }
-        RolloutAction::Restart | RolloutAction::RestartReplica(_) => format!("{service} is restarted"),
+        RolloutAction::Restart | RolloutAction::RestartReplica(_) | RolloutAction::ForceRestartReplica(_) => {
+            format!("{service} is restarted")
+        }
         RolloutAction::Undo | RolloutAction::UndoTo(_) if rollout.state == RolloutState::RolledBack => {
             format!("{service} is rolled back")
         }

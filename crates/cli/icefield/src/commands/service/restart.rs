@@ -15,13 +15,16 @@ use crate::connect;
 /// Performs a rolling restart of a service
 ///
 /// Replicas keep their revision, nodes and volumes. The service's `update` policy limits how many restart at once, and each must become
-/// healthy before the next. SERVICE/N restarts immediately, even during a rollout. Waits for completion, with the exit codes of `icefield
+/// healthy before the next. SERVICE/N waits until the service can spare that replica. Waits for completion, with the exit codes of `icefield
 /// apply`.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
     /// The service, or one of its replicas: `web`, `web/3`
     #[arg(value_name = "SERVICE[/N]")]
     of: RestartTarget,
+    /// Restart SERVICE/N at once, even if more than `max_unavailable` replicas are then down
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     follow: WaitArgs,
 }
@@ -48,7 +51,13 @@ const MAX_EXITS: u32 = 3;
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, CommandError> {
     let (service, action) = match &arguments.of {
+        RestartTarget::Service(service) if arguments.force => {
+            return Err(CommandError::new("--force restarts one replica").hint(format!("name it, like {service}/0")));
+        }
         RestartTarget::Service(service) => (service, RolloutAction::Restart),
+        RestartTarget::Replica(replica) if arguments.force => {
+            (&replica.service, RolloutAction::ForceRestartReplica(replica.index))
+        }
         RestartTarget::Replica(replica) => (&replica.service, RolloutAction::RestartReplica(replica.index)),
     };
     let client = connect::require(cluster)?;
@@ -94,6 +103,11 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
     let Some(row) = service.replicas.iter().find(|row| row.index == replica.index) else {
         return WaitState::Failed(format!("{replica} was removed: it is no longer needed"));
     };
+    let mut queued = service.rollout.iter().flat_map(|rollout| &rollout.queued_restarts);
+    if let Some(queued) = queued.find(|queued| queued.index == replica.index) {
+        let reason = queued.waits_for.as_ref().map(|reason| format!(": {reason}; --force restarts it at once"));
+        return WaitState::Waiting(format!("{replica} is about to restart{}", reason.unwrap_or_default()));
+    }
     let because = row.message.as_ref().map_or_else(String::new, |message| format!(": {message}"));
     match row.state {
         ReplicaState::Healthy | ReplicaState::Completed => WaitState::Done(format!("{replica} is restarted")),

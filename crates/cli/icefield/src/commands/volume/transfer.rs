@@ -118,6 +118,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<Instant, CommandE
         if live.is_live() {
             let text = match moving.progress {
                 None if moving.cutover.is_some() => format!("stopping {owner} to copy the last changes"),
+                None if let Some(reason) = &moving.waits_for => reason.to_string(),
                 None => format!("copying while {owner} runs"),
                 Some(now) => {
                     let (start, before) = *first.get_or_insert((Instant::now(), now));

@@ -41,6 +41,7 @@ fn is_unusual(record: &NodeRecord, observed: Option<&NodeObservation>) -> bool {
             || observed.runaway_ppm.is_some()
             || !observed.killed.is_empty()
             || !observed.foreign_ports.is_empty()
+            || observed.replicas.values().any(|report| report.needs_reload)
     };
     record.lost || record.draining || observed.is_some_and(has_unusual_report)
 }

@@ -40,7 +40,16 @@ pub fn plan_restore(state: &State, request: RestoreRequest, now: Timestamp) -> R
 fn draft(state: &State, future: &State, request: RestoreRequest, now: Timestamp) -> Result<RestorePlan, Rejection> {
     let from = request.from.as_ref().unwrap_or(&request.owner);
     let mut sources = Sources::new();
-    for owner in state.owners_to_restore(&request.owner)? {
+    let mut owners = state.owners_to_restore(&request.owner)?;
+    if state.store_of(&request.owner).is_some() {
+        // One member of a store gets the snapshot, and the others copy that member.
+        owners.sort_by_key(|owner| {
+            let home = state.volumes.pin(owner).filter(|home| state.is_available(home));
+            (home.is_none(), home != request.node.as_ref())
+        });
+        owners.truncate(1);
+    }
+    for owner in owners {
         let found = state.restore_sources(&owner, from, &request);
         if !found.is_empty() {
             sources.insert(owner, found);

@@ -54,7 +54,7 @@ pub(super) fn end(state: &State, seen: &Observations, restore: &Restore) -> Opti
     if let Some(node) = plan.nodes.values().find(|node| !state.is_available(node)) {
         return abort(format!("node {node} is unavailable"));
     }
-    let mut previous_nodes = plan.nodes.keys().filter_map(|owner| state.volumes.pin(owner));
+    let mut previous_nodes = plan.replaced_owners(state).filter_map(|owner| state.volumes.pin(owner));
     if restore.phase() != RestorePhase::Stopping || !previous_nodes.all(|node| has_stopped(state, seen, plan, node)) {
         return None;
     }

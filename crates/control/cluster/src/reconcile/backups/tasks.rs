@@ -143,7 +143,9 @@ fn check_volume(
         let job_runs = !owner.shared && !state.placed_replicas(owner).is_empty();
         return if job_runs { Err(Obstacle::Busy("the job is running")) } else { Ok(()) };
     };
-    if (policy.dump.is_some() || policy.replicated) && !seen.report(node.as_str(), &replica).is_some_and(is_healthy) {
+    if (policy.dump.is_some() || state.volumes.members(&owner.service).len() > 1)
+        && !seen.report(node.as_str(), &replica).is_some_and(is_healthy)
+    {
         if crate::reconcile::is_waking(state, seen, &replica) {
             return Err(Obstacle::Busy("its service is waking"));
         }

@@ -122,8 +122,12 @@ impl BaseView<'_> {
         }
         // An operator may have uncordoned the node since.
         let is_draining = self.state.nodes.get(member.node).is_some_and(|record| record.draining);
+        // The only node of a cluster cannot be drained. On others, the drain also stops the replicas with volumes, within their budget.
         let must_stay = |replica: &ReplicaId| {
-            self.state.spec.as_deref().is_some_and(|spec| spec.is_interrupted_by_reboots(&replica.service))
+            self.state
+                .spec
+                .as_deref()
+                .is_some_and(|spec| spec.node_count() == 1 && spec.services.contains_key(&replica.service))
         };
         let is_empty = is_draining
             && self.state.placed.on_node(member.node.as_str()).all(|(replica, _)| must_stay(replica))

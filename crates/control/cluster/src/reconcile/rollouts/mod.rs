@@ -56,7 +56,7 @@ pub(super) fn due(
         let seen = state.version;
         commands.extend(match view.replicas_to_retry() {
             Some(index) => {
-                Some(Command::RolloutAction { at: now, service, action: RolloutAction::RestartReplica(index) })
+                Some(Command::RolloutAction { at: now, service, action: RolloutAction::ForceRestartReplica(index) })
             }
             None => view.step().map(|step| Command::Rollout { at: now, service, to: record.target, seen, step }),
         });
@@ -81,6 +81,9 @@ impl RolloutView<'_> {
                 Some(UnmetDependency::Waits(_)) => None,
             };
         }
+        if self.state.is_shrinking(self.name) {
+            return None;
+        }
         if self.is_complete() {
             return Some(RolloutStep::Finish);
         }
@@ -89,6 +92,9 @@ impl RolloutView<'_> {
         }
         if let Some(reason) = self.failure() {
             return Some(RolloutStep::Fail { reason });
+        }
+        if let Some(indexes) = self.outgrown() {
+            return Some(RolloutStep::Advance { indexes });
         }
         match self.is_blue_green() {
             true => self.blue_green(),

@@ -1,4 +1,4 @@
-use icefield_api::RolloutPhase;
+use icefield_api::{ReplicaState, RolloutPhase};
 use icefield_spec::{Millis, ReplicaIndex, Strategy, Wait};
 
 use super::spread::pick_evenly;
@@ -27,6 +27,23 @@ impl RolloutView<'_> {
             _ if rollout.phase != RolloutPhase::Rolling => Some(RolloutStep::Proceed),
             _ => self.forward(u32::MAX),
         }
+    }
+
+    /// Returns the members of a store whose revision cannot have the declared count. The new replicas cannot join them, and so cannot
+    /// become ready first. But they must keep running for a while, which shows that the new revision starts at all.
+    pub(super) fn outgrown(&self) -> Option<Vec<ReplicaIndex>> {
+        let is_outgrown = |replica: &&ReplicaView<'_>| {
+            let unit = self.state.placed_unit(&replica.id).filter(|_| !self.is_advanced(replica));
+            unit.is_some_and(|unit| !unit.allows_replicas(self.service.replicas))
+        };
+        self.service.unit.store.as_ref()?;
+        let (outgrown, others): (Vec<_>, Vec<_>) = self.own.iter().partition(is_outgrown);
+        let keeps_running = |replica: &&ReplicaView<'_>| {
+            replica.report.is_some_and(|report| report.pid.is_some() && report.state != ReplicaState::Failed)
+                && replica.age(self.seen, self.now) >= Some(self.healthy_for)
+        };
+        let is_due = !outgrown.is_empty() && others.iter().all(keeps_running);
+        is_due.then(|| outgrown.iter().map(|replica| replica.id.index).collect())
     }
 
     /// Returns the next step of the canary phase, in which `share` replicas get the target revision.
@@ -85,6 +102,10 @@ impl RolloutView<'_> {
             return Some(RolloutStep::Add { indexes, hidden: false });
         }
         let mut next = pick_evenly(self, &free, most);
+        // Standbys go first, so that the primary hands over once, and to a replica that has the new revision.
+        if costly.iter().any(|replica| !replica.is_active()) {
+            costly.retain(|replica| !replica.is_active());
+        }
         costly.retain(|replica| self.obstacle(replica).is_none());
         let spared = usize::try_from(self.spare()).unwrap_or(0).min(most - next.len());
         next.extend(pick_evenly(self, &costly, spared));

@@ -6,6 +6,7 @@ use crate::State;
 use crate::observe::{CheckOutcome, Observations};
 use crate::reconcile::desired_replicas::DesiredReplicas;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
+use crate::reconcile::stores::next_to_retire;
 
 /// Describes what blocks a service rollout in progress.
 pub(crate) fn waits_for(
@@ -24,6 +25,12 @@ impl RolloutView<'_> {
         let rollout = &self.record.rollout;
         if rollout.paused.is_some() {
             return Some(format!("paused; `icefield rollout resume {}` continues it", self.name));
+        }
+        if self.state.is_shrinking(self.name) && rollout.phase != RolloutPhase::Waiting {
+            return Some(match next_to_retire(self.state, self.seen, self.name, self.service, self.now) {
+                Ok(replica) => format!("retiring {replica}"),
+                Err(obstacle) => format!("retiring replicas one at a time; waiting for {obstacle}"),
+            });
         }
         match rollout.phase {
             RolloutPhase::Waiting => {

@@ -297,6 +297,7 @@ impl State {
         requested_at.progress =
             SwitchProgress::Draining { uncordon: requested_at.progress.should_uncordon() || !known.draining };
         requested_at.since = at;
+        known.forced &= known.draining;
         known.draining = true;
         self.log(at, system(&node, SystemEvent::Draining));
         Ok(Effect::Basis)
@@ -454,7 +455,7 @@ fn apply_rollout_action(
         RolloutAction::Retry => retry(record, base, name, at)?,
         RolloutAction::Undo => undo(record, name, at)?,
         RolloutAction::UndoTo(_) => return Err(RolloutRejection::ChosenSystem { base: name.clone() }),
-        RolloutAction::Restart | RolloutAction::RestartReplica(_) => {
+        RolloutAction::Restart | RolloutAction::RestartReplica(_) | RolloutAction::ForceRestartReplica(_) => {
             return Err(RolloutRejection::RestartedBase { base: name.clone() });
         }
     };

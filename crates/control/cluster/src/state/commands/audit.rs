@@ -80,7 +80,10 @@ impl Command {
                 | VolumeStep::AbortMove { replica, .. } => {
                     format!("volumes of {replica}, move")
                 }
-                VolumeStep::Sync { .. } | VolumeStep::Resume { .. } => return None,
+                VolumeStep::Admit { .. }
+                | VolumeStep::Retire { .. }
+                | VolumeStep::Sync { .. }
+                | VolumeStep::Resume { .. } => return None,
             }),
             _ => None,
         }
@@ -114,7 +117,7 @@ fn subject_of_trust(step: &TrustStep) -> Option<String> {
 const fn word(action: NodeAction) -> &'static str {
     match action {
         NodeAction::Cordon => "cordon",
-        NodeAction::Drain => "drain",
+        NodeAction::Drain | NodeAction::ForceDrain => "drain",
         NodeAction::Uncordon => "uncordon",
         NodeAction::Rollback => "rollback",
         NodeAction::Remove | NodeAction::ForceRemove => "remove",

@@ -39,6 +39,7 @@ impl Command {
             | Self::GrantSizes { .. }
             | Self::Risks { .. }
             | Self::Traffic { .. }
+            | Self::Restart { .. }
             | Self::Clocks { .. }
             | Self::Base { .. }
             | Self::System { .. }

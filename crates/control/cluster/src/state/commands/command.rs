@@ -210,6 +210,15 @@ pub enum Command {
         /// The flows whose rates have changed; 0 for those that have ended.
         changes: Vec<icefield_spec::Flow>,
     },
+    /// Restarts replicas that have waited for the disruption budget.
+    Restart {
+        /// The timestamp of the command.
+        at: Timestamp,
+        /// The version of the state that this was decided from.
+        seen: StateVersion,
+        /// The replicas.
+        replicas: Vec<icefield_placement::ReplicaId>,
+    },
     /// Records the grades of the nodes' clocks.
     Clocks {
         /// The timestamp of the command.

@@ -177,6 +177,9 @@ impl State {
             Command::Resize { at, changes } => Ok(self.resize(at, changes)),
             Command::GrantSizes { at, seen, grants } => self.grant_sizes(version, at, seen, grants),
             Command::Risks { at, changes } => Ok(self.set_risks(at, changes)),
+            Command::Restart { at, seen, replicas } => {
+                self.check_basis(seen).map(|()| self.restart_replicas(version, at, replicas))
+            }
             Command::Clocks { at, changes } => Ok(self.grade_clocks(at, changes)),
             Command::Traffic { changes } => Ok(self.set_traffic(changes)),
             Command::Base { at, base, to, seen, step } => {

@@ -43,6 +43,11 @@ pub enum PlacementEvent {
         /// The node that runs the replica.
         node: Name,
     },
+    /// The replica was restarted, because one of its files has changed.
+    Reloaded {
+        /// The node that runs the replica.
+        node: Name,
+    },
     /// A singleton's previous holder is guaranteed to have stopped it.
     Released {
         /// The node that the replica is or was assigned to.
@@ -59,6 +64,7 @@ impl PlacementEvent {
             Self::Moved { from, to, reason } => format!("moved from {from} to {to}{}", reason_suffix(reason)),
             Self::Replaced { node, reason } => format!("replaced on {node}{}", reason_suffix(reason)),
             Self::Removed { node, reason } => format!("removed from {node}{}", reason_suffix(reason)),
+            Self::Reloaded { node } => format!("restarted on {node}: a file has changed"),
             Self::Restarted { node } => format!("restarted on {node}: requested by a user"),
             Self::Released { node, reason } => format!("released by {node}: {reason}"),
         }

@@ -24,6 +24,12 @@ pub enum VolumeEvent {
     Released { owner: VolumeOwner, nodes: BTreeSet<Name> },
     /// An operator chose the copies on a node.
     Chosen { owner: VolumeOwner, node: Name },
+    /// A replica has copied the data of its store.
+    Joined { owner: VolumeOwner },
+    /// A replica has left a store that had too many.
+    Retired { owner: VolumeOwner },
+    /// A store continues from this replica's copy, the only one left.
+    Seeded { owner: VolumeOwner },
     /// An operator allowed the next release to drop a volume.
     Detachable { service: ServiceName, key: Name },
     /// An orphaned volume was deleted, as an operator had asked.
@@ -51,6 +57,9 @@ impl VolumeEvent {
             | Self::Checked { owner, .. }
             | Self::Released { owner, .. }
             | Self::Chosen { owner, .. }
+            | Self::Joined { owner }
+            | Self::Retired { owner }
+            | Self::Seeded { owner }
             | Self::Removed { owner, .. }
             | Self::TakenOver { owner, .. }
             | Self::MoveBegun { owner, .. }
@@ -78,6 +87,9 @@ impl VolumeEvent {
                 format!("volumes released; the data remains on {}", nodes.join(" and "))
             }
             Self::Chosen { node, .. } => format!("now using the volumes on {node}"),
+            Self::Joined { .. } => "has a copy of the data".into(),
+            Self::Retired { .. } => "retired, because fewer replicas are declared; its volumes remain".into(),
+            Self::Seeded { .. } => "has the only copy of the data, from which the store continues".into(),
             Self::Detachable { key, .. } => format!("volume {key:?} may be detached by the next release"),
             Self::Removed { key, node, .. } => format!("volume {key:?} removed from {node}"),
             Self::TakenOver { former, node, .. } => format!("adopted the volumes of {former} on {node}"),

@@ -45,6 +45,9 @@ pub struct NodeRecord {
     pub cordoned: bool,
     /// True if the node is being drained.
     pub draining: bool,
+    /// True if its drain ignores the disruption budgets of services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
     /// The grade of its clock; `None` if it has no time source, or has not reported since it got one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::state::ClockGrade>,
@@ -71,6 +74,12 @@ impl State {
             && self.nodes.get(node).is_none_or(|record| record.removed)
     }
 
+    /// Returns true if `replica` is on a node whose drain ignores the disruption budget.
+    pub(crate) fn is_force_drained(&self, replica: &ReplicaId) -> bool {
+        let node = self.placed.get(replica).and_then(|assignment| self.nodes.get(&assignment.node));
+        node.is_some_and(|record| record.draining && record.forced)
+    }
+
     pub(in crate::state) fn node(
         &mut self,
         at: Timestamp,
@@ -89,7 +98,7 @@ impl State {
                 false => NotFound::Node(node.clone()).into(),
             });
         };
-        let before = (record.cordoned, record.draining);
+        let before = (record.cordoned, record.draining, record.forced);
         let event = match action {
             NodeAction::Remove | NodeAction::ForceRemove => {
                 return self.remove_node(at, node, action == NodeAction::ForceRemove);
@@ -100,17 +109,19 @@ impl State {
                 record.cordoned = true;
                 NodeEvent::Cordoned
             }
-            NodeAction::Drain => {
+            NodeAction::Drain | NodeAction::ForceDrain => {
                 record.draining = true;
+                record.forced = action == NodeAction::ForceDrain;
                 NodeEvent::Draining
             }
             NodeAction::Uncordon => {
                 record.cordoned = false;
                 record.draining = false;
+                record.forced = false;
                 NodeEvent::Uncordoned
             }
         };
-        if before == (record.cordoned, record.draining) {
+        if before == (record.cordoned, record.draining, record.forced) {
             return Ok(Effect::Nothing);
         }
         if action == NodeAction::Uncordon && self.forbid_restart(node) {

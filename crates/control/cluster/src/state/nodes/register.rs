@@ -50,6 +50,7 @@ impl State {
                     removed: false,
                     cordoned: false,
                     draining: false,
+                    forced: false,
                     clock: None,
                     generation: GenerationNumber::NONE,
                     hash: None,

@@ -55,6 +55,7 @@ impl State {
                     nodes.insert(from);
                     self.placed.remove(version, &replica);
                     self.forget_size(&replica);
+                    self.forget_queued_restart(&replica);
                     lost.push((replica, reason));
                 }
             }

@@ -49,6 +49,14 @@ pub enum VolumeRejection {
         "{newer} has a newer copy of the volumes of {owner} than {node}; --allow-outdated discards the newer writes"
     )]
     Outdated { owner: VolumeOwner, node: Name, newer: Name },
+    #[error(
+        "this copy of {owner} is older than those of the other replicas; --allow-outdated continues all of {} from it, without the \
+         newer writes",
+        .owner.service
+    )]
+    OlderLineage { owner: VolumeOwner },
+    #[error(transparent)]
+    Store(crate::state::StoreError),
     #[error("a volume of {owner} is unavailable on {node}: {fault}")]
     Faulty { owner: VolumeOwner, node: Name, fault: VolumeFault },
     #[error("{owner} has conflicting copies of its data; choose one first with `icefield volume use {owner} NODE`")]

@@ -66,7 +66,9 @@ impl State {
     /// True if the replica is declared, or is the one that its sleeping service wakes with. Its volumes then stay attached.
     pub(crate) fn keeps_volumes(&self, replica: &ReplicaId) -> bool {
         let service = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
-        self.declares_replica(replica) || replica.index.is_among_first(1) && service.is_some_and(Service::is_asleep)
+        let wakes =
+            || replica.index.is_among_first(1) || self.volumes.members(&replica.service).contains_key(&replica.index);
+        self.declares_replica(replica) || service.is_some_and(Service::is_asleep) && wakes()
     }
 
     /// True if the autoscaler has added the replica and it is unplaced. It is removed again unless it finds a node, and must not block an

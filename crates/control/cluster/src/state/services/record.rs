@@ -30,6 +30,9 @@ pub struct ServiceRecord {
     /// restart led to, which is its number for the agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restarts: BTreeMap<ReplicaIndex, StateVersion>,
+    /// The replicas whose requested restart waits for the disruption budget.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub queued_restarts: BTreeSet<ReplicaIndex>,
     /// The sizes of the replicas, once the cluster has chosen any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<ChosenSizes>,
@@ -105,6 +108,7 @@ impl ServiceRecord {
             earlier: VecDeque::new(),
             own: None,
             restarts: BTreeMap::new(),
+            queued_restarts: BTreeSet::new(),
             sizes: None,
             basis: StateVersion::default(),
             rollout,

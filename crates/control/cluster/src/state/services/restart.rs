@@ -8,7 +8,7 @@ use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::event::{EventDetails, PlacementEvent, RolloutEvent};
+use crate::state::event::{EventBatch, EventDetails, PlacementEvent, RolloutEvent};
 use crate::state::{Effect, NotFound, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State};
 
 /// A restart of all replicas of a service. It proceeds like a rollout, and is kept in the record of the last rollout,
@@ -37,9 +37,16 @@ impl State {
     pub(in crate::state) fn forget_restart(&mut self, replica: &ReplicaId) {
         if let Some(record) = self.services.get_mut(&replica.service) {
             record.restarts.remove(&replica.index);
+            record.queued_restarts.remove(&replica.index);
             if record.rollout.restart.is_some() {
                 record.rollout.advanced.insert(replica.index);
             }
+        }
+    }
+
+    pub(in crate::state) fn forget_queued_restart(&mut self, replica: &ReplicaId) {
+        if let Some(record) = self.services.get_mut(&replica.service) {
+            record.queued_restarts.remove(&replica.index);
         }
     }
 
@@ -62,23 +69,42 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Restarts one replica at once, even during a rollout.
+    /// Requests the restart of one replica, even during a rollout. Unless it is forced, the leader decides when it happens.
     pub(in crate::state) fn restart_replica(
         &mut self,
         version: StateVersion,
         at: Timestamp,
-        service: &ServiceName,
-        index: ReplicaIndex,
+        replica: ReplicaId,
+        force: bool,
     ) -> Result<Effect, Rejection> {
-        let replica = ReplicaId::new(service.clone(), index);
-        self.check_restart(service)?;
-        let Some(assignment) = self.placed.get(&replica) else {
+        self.check_restart(&replica.service)?;
+        let Some(record) = self.services.get_mut(&replica.service).filter(|_| self.placed.get(&replica).is_some())
+        else {
             return Err(RestartRejection::NotPlaced { replica }.into());
         };
-        let event = PlacementEvent::Restarted { node: assignment.node.clone() };
-        self.request_restarts(version, at, service, &[index]);
-        self.log(at, EventDetails::Placement { replica, event });
-        Ok(Effect::Basis)
+        record.queued_restarts.insert(replica.index);
+        Ok(if force { self.restart_replicas(version, at, vec![replica]) } else { Effect::Basis })
+    }
+
+    pub(in crate::state) fn restart_replicas(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        replicas: Vec<ReplicaId>,
+    ) -> Effect {
+        let mut events = EventBatch::new(at);
+        for replica in replicas {
+            let Some(node) = self.placed.get(&replica).map(|assignment| assignment.node.clone()) else { continue };
+            let record = self.services.get(&replica.service);
+            let event = match record.is_some_and(|record| record.queued_restarts.contains(&replica.index)) {
+                true => PlacementEvent::Restarted { node },
+                false => PlacementEvent::Reloaded { node },
+            };
+            self.request_restarts(version, at, &replica.service, &[replica.index]);
+            events.add(EventDetails::Placement { replica, event });
+        }
+        self.log_all(events);
+        Effect::Basis
     }
 
     /// Asks the agents of these replicas to replace their processes; `version` becomes the number of the restart.
@@ -97,6 +123,7 @@ impl State {
             self.placed.touch_decision(&replica, at);
             if let Some(record) = self.services.get_mut(service) {
                 record.restarts.insert(*index, version);
+                record.queued_restarts.remove(index);
             }
         }
         self.refresh_node_configs(&nodes);
@@ -152,22 +179,22 @@ mod tests {
     }
 
     #[test]
-    fn restarting_one_replica_is_immediate_and_affects_no_other_node() {
+    fn a_forced_restart_of_one_replica_is_immediate_and_affects_no_other_node() {
         let mut sample = settled();
         let before = (sample.generation("n1"), sample.generation("n2"));
-        sample.done(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        sample.done(apply_rollout_action(RolloutAction::ForceRestartReplica(ReplicaIndex::new(1))));
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
         assert_eq!(planned(&sample, "n1", "web/0"), 0);
         assert_eq!(planned(&sample, "n2", "web/1"), sample.state.version.get());
         assert_eq!(sample.last_message(), "restarted on n2: requested by a user");
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
         let first = planned(&sample, "n2", "web/1");
-        sample.done(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        sample.done(apply_rollout_action(RolloutAction::ForceRestartReplica(ReplicaIndex::new(1))));
         assert!(planned(&sample, "n2", "web/1") > first, "once more");
         sample.remove("web/1");
         sample.place("web/1", "n1");
         assert_eq!(planned(&sample, "n1", "web/1"), 0, "its process is a new one there");
-        let refused = sample.command(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
+        let refused = sample.command(apply_rollout_action(RolloutAction::ForceRestartReplica(ReplicaIndex::new(7))));
         assert_eq!(rejection_message(refused), "web/7 is not placed, so there is nothing to restart");
     }
 

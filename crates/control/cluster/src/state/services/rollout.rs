@@ -11,6 +11,7 @@ use super::rollout_actions::switch_back;
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent};
 use crate::state::{
     Effect, NotFound, Rejection, RolloutRejection, RolloutStep, RolloutSubject, RolloutTarget, ServiceRecord, State,
+    StoreError,
 };
 
 impl State {
@@ -29,6 +30,8 @@ impl State {
             _ => self.placed.placement().service(service.as_str()).count(),
         };
         let placed = revisions(self.placed.placement(), service);
+        let good = self.services.get(service).and_then(|record| record.good);
+        let obstacle = good.and_then(|good| self.check_revision(service, good).err());
         let record = self.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;
         let subject = || RolloutSubject::Service(service.clone());
         if record.target != to {
@@ -59,7 +62,7 @@ impl State {
             RolloutStep::Proceed => rolled.proceed(),
             RolloutStep::Switch => rolled.switch()?,
             RolloutStep::Finish => rolled.finish(replicas as u64)?,
-            RolloutStep::Fail { reason } => rolled.fail(&placed, reason),
+            RolloutStep::Fail { reason } => rolled.fail(&placed, reason, obstacle),
         };
         let services = [service.clone()].into();
         self.forget_units(&services);
@@ -68,6 +71,15 @@ impl State {
         self.attach_volumes(version, &services, &mut events);
         self.log_all(events);
         Ok(Effect::Basis)
+    }
+
+    /// Checks that a stored revision of a service can run with the declared replica count, on the data that the service has.
+    pub(super) fn check_revision(&self, service: &ServiceName, revision: Revision) -> Result<(), StoreError> {
+        let store = self.unit(service, revision).and_then(|planned| planned.unit.store.as_ref());
+        let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
+        store
+            .zip(declared)
+            .map_or(Ok(()), |(store, declared)| self.volumes.check_store(service, store, declared.replicas))
     }
 
     /// Rejects a step that was decided before the service's spec or its rollout changed.
@@ -254,8 +266,13 @@ impl RolloutContext<'_> {
     }
 
     /// Fails the rollout or the restart. A rollout rolls back to the good revision if the service declares that;
-    /// `placed` has the revisions of its replicas.
-    pub(in crate::state) fn fail(&mut self, placed: &BTreeMap<ReplicaIndex, Revision>, reason: String) -> RolloutEvent {
+    /// `placed` has the revisions of its replicas, and `obstacle` says why the good revision cannot run.
+    fn fail(
+        &mut self,
+        placed: &BTreeMap<ReplicaIndex, Revision>,
+        mut reason: String,
+        obstacle: Option<StoreError>,
+    ) -> RolloutEvent {
         let replicas = self.replicas();
         let at = self.at;
         let record = &mut *self.record;
@@ -268,7 +285,12 @@ impl RolloutContext<'_> {
         }
         let version = RolloutTarget::Revision(record.target);
         let rolls_back = self.declared.is_some_and(|declared| declared.update.rollback);
-        let good = record.good.filter(|good| rolls_back && *good != record.target);
+        let mut good = record.good.filter(|good| rolls_back && *good != record.target);
+        if let Some(obstacle) = obstacle
+            && let Some(good) = good.take()
+        {
+            reason = format!("{reason}; not rolled back to {}: {obstacle}", good.short());
+        }
         let message = match record.rollout.state {
             RolloutState::RollingBack => format!("{}; rollback failed: {reason}", record.rollout.message),
             _ => reason.clone(),

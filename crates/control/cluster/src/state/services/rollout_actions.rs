@@ -1,12 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
+use icefield_placement::ReplicaId;
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
 use super::rollout::revisions;
 use crate::state::event::{EventDetails, RolloutEvent};
 use crate::state::{
-    Effect, NotFound, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State,
+    Effect, NotFound, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, VolumeRejection,
 };
 
 impl State {
@@ -22,6 +23,12 @@ impl State {
         let replicas = declared.map_or(0, |declared| declared.replicas);
         let placed = revisions(self.placed.placement(), service);
         let decided = self.placed.last_decided(service);
+        let back_to = match action {
+            RolloutAction::Undo => self.services.get(service).and_then(ServiceRecord::undo_target),
+            RolloutAction::UndoTo(to) => Some(to),
+            _ => None,
+        };
+        back_to.map_or(Ok(()), |to| self.check_revision(service, to)).map_err(VolumeRejection::Store)?;
         let record = match self.services.get_mut(service) {
             Some(record) if declared.is_some() => record,
             _ => {
@@ -53,7 +60,10 @@ impl State {
                 RolloutEvent::Promoted
             }
             RolloutAction::Restart => return self.restart(at, service),
-            RolloutAction::RestartReplica(replica) => return self.restart_replica(version, at, service, replica),
+            RolloutAction::RestartReplica(index) | RolloutAction::ForceRestartReplica(index) => {
+                let force = action == RolloutAction::ForceRestartReplica(index);
+                return self.restart_replica(version, at, ReplicaId::new(service.clone(), index), force);
+            }
             RolloutAction::Retry => {
                 let declared = declared.ok_or_else(|| NotFound::Service(service.clone()))?;
                 let event = retry(record, service, declared, &placed, at)?;

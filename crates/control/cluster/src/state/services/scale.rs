@@ -74,7 +74,7 @@ impl State {
     /// Returns the applied spec with `service` scaled to `replicas`; `None` means the declared count.
     ///
     /// # Errors
-    /// The service does not exist, is a daemon, or is not scaled and so cannot be reset.
+    /// The service does not exist, is a daemon, is a store that cannot have this count, or is not scaled and so cannot be reset.
     pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Rejection> {
         let mut spec = self.spec.as_deref().cloned().ok_or(NotFound::Spec)?;
         let declared = spec.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;
@@ -93,6 +93,7 @@ impl State {
                 return Err(SpecRejection::NotScaled { service, replicas }.into());
             }
         };
+        self.check_volumes(&spec, false).map_err(SpecRejection::Volumes)?;
         Ok(spec)
     }
 

@@ -98,11 +98,13 @@ impl State {
     ) {
         self.attach_shared_volumes(events);
         for service in services {
+            self.fit_members(service);
             let owners: Vec<VolumeOwner> = self.volumes.owners_in(service).cloned().collect();
             for owner in &owners {
                 self.attach_needed(owner, self.needed_keys(owner), events);
             }
             self.create_volumes(version, service, events);
+            self.update_lineages(service, events.at());
             self.name_volumes(service);
         }
         self.abort_outdated_moves(events);

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{OrphanReason, VolumeOwner};
-use icefield_spec::{BindUpload, Name, ServiceName, Spec, Unit};
+use icefield_spec::{BindUpload, Name, Service, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
-use super::VolumeTable;
 use super::attach::{Takeover, declared_unit, unit_in};
 use super::groups::{VolumeGroup, shared_by};
+use super::{StoreError, VolumeTable};
 use crate::State;
 
 /// The maximum number of orphaned volumes per team. Records are never pruned, and each service rename adds some.
@@ -106,6 +106,9 @@ pub enum VolumeSpecError {
         /// The new service or job.
         service: ServiceName,
     },
+    /// A store cannot run as declared on its data.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 impl State {
@@ -120,6 +123,15 @@ impl State {
         for takeover in self.volumes.takeovers(spec) {
             self.check_takeover(before, spec, &takeover)?;
             volumes.transfer(&takeover);
+        }
+        volumes.check_stores(before, spec)?;
+        for (name, service) in spec.services.iter().filter(|(_, service)| service.unit.store.is_some()) {
+            // After a rollback, a change of the count alone applies to the good revision.
+            let is_same = |former: &Service| Service { replicas: service.replicas, ..former.clone() } == *service;
+            let record = self.services.get(name).filter(|_| before.services.get(name).is_some_and(is_same));
+            if let Some(store) = record.and_then(|record| record.target_unit()?.store.as_ref()) {
+                volumes.check_store(name, store, service.replicas)?;
+            }
         }
         if is_rollback {
             return Ok(());

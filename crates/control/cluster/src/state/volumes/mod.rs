@@ -8,7 +8,7 @@
 //!
 //! `attach` follows the spec and the placement, `check` rejects specs that would lose a volume, `steps` and `moves` execute
 //! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state. `shared` and
-//! `groups` extend all this to volumes with several users.
+//! `groups` extend all this to volumes with several users, and `stores` to replicas that hold the same data.
 
 mod attach;
 pub(super) mod backups;
@@ -20,6 +20,7 @@ mod quota;
 mod recovery;
 mod shared;
 mod steps;
+mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +37,7 @@ pub use self::moves::{MoveAbort, VolumeMove, VolumeMoves};
 pub use self::problems::VolumeProblem;
 pub use self::recovery::Recovery;
 pub use self::steps::{VolumeStep, VolumeUpdate};
+pub use self::stores::{StoreCopy, StoreError};
 use super::State;
 use crate::changed_keys;
 
@@ -75,6 +77,9 @@ pub struct VolumeRecord {
     /// True if an operator has allowed the next release to drop the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detachable: bool,
+    /// Its place among the copies of a store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreCopy>,
 }
 
 /// The attachment state of a volume copy.
@@ -102,7 +107,19 @@ pub enum Usage {
 impl VolumeRecord {
     /// Creates the record of a copy that needs no preparation.
     pub const fn new(id: VolumeId, node: Name, epoch: Epoch, key: Name, usage: Usage) -> Self {
-        Self { id, node, epoch, key, name: None, size: None, usage, preparation: None, fault: None, detachable: false }
+        Self {
+            id,
+            node,
+            epoch,
+            key,
+            name: None,
+            size: None,
+            usage,
+            preparation: None,
+            fault: None,
+            detachable: false,
+            store: None,
+        }
     }
 
     /// Returns true if the copy is attached to its owner.
@@ -276,6 +293,8 @@ impl State {
                 is_usable.then(|| (key.clone(), record.planned()))
             });
             replica.volumes = usable.collect();
+            let copy = self.volumes.attached(&user).find_map(|record| record.store.as_ref());
+            replica.lineage = copy.filter(|_| planned.unit.store.is_some()).map(|copy| copy.lineage);
         }
     }
 

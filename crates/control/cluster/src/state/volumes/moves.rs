@@ -177,6 +177,14 @@ impl State {
         Ok(())
     }
 
+    /// True if `replica` must be stopped for the cutover of a move, or for a restore.
+    pub(crate) fn is_stopped_for_volumes(&self, replica: &ReplicaId) -> bool {
+        let uses =
+            |running: &VolumeMove| self.volume_owners(replica).iter().any(|owner| running.owners.contains(owner));
+        self.moves.values().any(|running| running.cutover.is_some() && uses(running))
+            || self.is_stopped_for_restore(replica)
+    }
+
     pub(super) fn check_not_moving(&self, owner: &VolumeOwner) -> Result<(), VolumeRejection> {
         match self.move_of(owner) {
             Some(running) => Err(VolumeRejection::Moving { owner: owner.clone(), to: running.to.clone() }),
@@ -238,6 +246,7 @@ impl State {
                     name: record.name.clone(),
                     size: record.size,
                     detachable: record.detachable,
+                    store: record.store.clone(),
                     ..copy
                 });
                 record.orphan(at, OrphanReason::Outdated);

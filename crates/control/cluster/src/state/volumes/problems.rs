@@ -71,7 +71,7 @@ impl State {
         let named = records.into_iter().find_map(|(subject, _)| match self.backed_up_volumes(subject).as_slice() {
             [] => None,
             [_] => Some(owner),
-            // A restore of a `replicated` volume would also roll back the intact replicas.
+            // A restore of a store would also roll back the intact replicas.
             all if all.iter().any(|(_, copy)| copy.fault.is_none() && self.is_available(&copy.node)) => None,
             _ => Some(&subject.owner),
         })?;

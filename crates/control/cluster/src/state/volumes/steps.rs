@@ -9,6 +9,7 @@ use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::attach::{declared_unit, unit_in};
+use super::stores::check_immutable;
 use super::{MoveAbort, Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
@@ -58,6 +59,20 @@ pub enum VolumeStep {
         /// The reason why the move is aborted.
         reason: MoveAbort,
     },
+    /// Records that a joining replica of a store has the data.
+    Admit {
+        /// The version of the state that this was decided from.
+        seen: StateVersion,
+        /// The new member.
+        replica: ReplicaId,
+    },
+    /// Removes a member from a store that has more than are declared. Its volumes stay as orphans.
+    Retire {
+        /// The version of the state that this was decided from.
+        seen: StateVersion,
+        /// The member.
+        replica: ReplicaId,
+    },
     /// Records what nodes report about their disks.
     Sync {
         /// The version of the state that the reports were compared with.
@@ -98,6 +113,10 @@ impl State {
             VolumeStep::BeginCutover { replica, number } => Ok(self.begin_cutover(at, &replica, number)),
             VolumeStep::CompleteMove { replica, number } => Ok(self.complete_move(version, at, &replica, number)),
             VolumeStep::AbortMove { replica, number, reason } => Ok(self.abort_move(at, &replica, number, reason)),
+            VolumeStep::Admit { seen, replica } => self.check_basis(seen).map(|()| self.admit_member(at, &replica)),
+            VolumeStep::Retire { seen, replica } => {
+                self.check_basis(seen).and_then(|()| self.retire_member(version, at, &replica))
+            }
             VolumeStep::Sync { seen, updates } => self.check_basis(seen).map(|()| self.sync_volumes(at, updates)),
             VolumeStep::Resume { unplanned } => self.end_recovery(version, at, &unplanned),
         }
@@ -120,12 +139,16 @@ impl State {
         }
         self.check_not_moving(owner)?;
         self.check_not_restoring(owner)?;
+        let is_member = self.volumes.of(owner).iter().any(|record| record.is_current() && record.store.is_some());
         self.volumes.edit(owner, |records| {
             for record in records.iter_mut().filter(|record| is_claim(record)) {
                 record.orphan(at, OrphanReason::Released);
             }
         });
         self.log(at, EventDetails::Volume(VolumeEvent::Released { owner: owner.clone(), nodes }));
+        if is_member {
+            self.reseed(version, at, &owner.service);
+        }
         self.place_again(version, at, owner, None, "its volumes were released")
     }
 
@@ -166,6 +189,7 @@ impl State {
         if self.in_service_on(owner).is_some() && self.volumes.attached(owner).any(is_replaced) {
             return Err(VolumeRejection::HasOthers { owner: owner.clone() }.into());
         }
+        let starts_lineage = self.starts_lineage(choice, is_chosen)?;
         self.volumes.edit(owner, |records| {
             for record in records {
                 if is_chosen(record) {
@@ -180,7 +204,30 @@ impl State {
             }
         });
         self.log(at, EventDetails::Volume(VolumeEvent::Chosen { owner: owner.clone(), node: node.clone() }));
+        if starts_lineage {
+            let removed = self.make_seed(version, at, owner);
+            self.refresh_node_configs(removed.iter().map(|(_, node)| node));
+        }
         self.place_again(version, at, owner, Some(node), &format!("its volumes on {node} were chosen"))
+    }
+
+    /// Returns true if the chosen volumes become the only copy of a store: they have left it before, and cannot rejoin its members.
+    fn starts_lineage(
+        &self,
+        VolumeChoice { owner, allow_outdated, .. }: &VolumeChoice,
+        is_chosen: impl Fn(&VolumeRecord) -> bool,
+    ) -> Result<bool, Rejection> {
+        let former = self.volumes.of(owner).iter().find(|record| is_chosen(record) && !record.is_current());
+        let Some((store, record)) = self.store_of(owner).zip(former) else { return Ok(false) };
+        let Some(chosen) = &record.store else { return Ok(false) };
+        check_immutable(&owner.service, record, store).map_err(VolumeRejection::Store)?;
+        let mut others = self.volumes.copies(&owner.service);
+        others.retain(|index, _| Some(*index) != owner.index);
+        match others.values().next() {
+            Some(other) if other.lineage.number == chosen.lineage.number => Ok(false),
+            Some(_) if !allow_outdated => Err(VolumeRejection::OlderLineage { owner: owner.clone() }.into()),
+            _ => Ok(true),
+        }
     }
 
     /// Returns the volumes that `choice` means, one for each key, with the epoch that makes the copy there the newest.
@@ -241,7 +288,7 @@ impl State {
     }
 
     /// Takes the replicas of `owner` off all nodes but `keep`, and gives it the volumes that it needs now.
-    fn place_again(
+    pub(super) fn place_again(
         &mut self,
         version: StateVersion,
         at: Timestamp,

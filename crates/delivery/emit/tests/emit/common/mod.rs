@@ -169,6 +169,7 @@ pub(crate) fn expected(plan: &NodeConfig, id: &ReplicaId) -> (Vec<String>, BTree
         service: &id.service,
         uses: &replica.uses,
         index: id.index,
+        lineage: None,
         node: &plan.node,
         address: &plan.address,
         ip: &plan.address,

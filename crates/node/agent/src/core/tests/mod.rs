@@ -69,6 +69,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
         node_config.replicas.insert(
             id,
             PlannedReplica {
+                lineage: None,
                 revision,
                 ip: None,
                 ports: BTreeMap::new(),

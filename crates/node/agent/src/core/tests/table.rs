@@ -372,18 +372,21 @@ fn a_blocked_replica_is_not_started_and_reports_why() {
 }
 
 #[test]
-fn a_requested_restart_happens_once() {
+fn a_reload_is_reported_until_the_next_start() {
     let unit = unit(1, None);
+    let id = "web/0".parse().unwrap();
     let mut world = World::new(node_config(&[("web/0", &unit)]));
+    let needs_reload = |world: &mut World| world.state.report(world.now)[0].1.needs_reload;
     assert_eq!(world.reconcile(), ["start web/0"]);
-    world.state.restart(&"web/0".parse().unwrap());
+    world.state.request_reload(&id);
     world.on_event("web/0", started());
-    assert_eq!(world.reconcile(), [""; 0], "it starts just now, with what there is to renew");
-    world.state.restart(&"web/0".parse().unwrap());
+    assert!(!needs_reload(&mut world), "it starts just now, with the new files");
+    world.state.request_reload(&id);
+    assert_eq!(world.reconcile(), [""; 0], "the leader decides when");
+    assert!(needs_reload(&mut world));
+    world.plan.as_mut().unwrap().replicas.get_mut(&id).unwrap().restart = 7;
     assert_eq!(world.reconcile(), ["stop web/0"]);
     world.on_event("web/0", ended("killed by SIGTERM"));
     assert_eq!(world.reconcile(), ["start web/0"]);
-    world.on_event("web/0", started());
-    assert_eq!(world.reconcile(), [""; 0]);
-    assert_eq!(world.report(), "running 0", "it is no failure");
+    assert!(!needs_reload(&mut world));
 }

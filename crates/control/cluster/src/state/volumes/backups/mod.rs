@@ -205,8 +205,9 @@ impl State {
             }
             let restores =
                 changed_keys(&before.restores, &self.backups.restores).filter_map(|key| table.restores.get(key));
-            let users =
-                restores.flat_map(|restore| restore.plan.nodes.keys()).flat_map(|owner| self.placed_replicas(owner));
+            let users = restores
+                .flat_map(|restore| restore.plan.replaced_owners(self))
+                .flat_map(|owner| self.placed_replicas(owner));
             nodes.extend(users.filter_map(|user| Some(self.placed.get(&user)?.node.clone())));
         }
         nodes

@@ -29,8 +29,10 @@ impl State {
             policies.extend(self.backups.of(&all).into_iter().map(|(subject, _)| (subject.clone(), None)));
             for (key, policy) in spec.backups_of(service).into_iter().flatten() {
                 for (owner, _) in self.backed_up_volumes(&BackupSubject::new(&all, key)) {
-                    policies
-                        .insert(BackupSubject::new(if policy.replicated { &all } else { owner }, key), Some(policy));
+                    policies.insert(
+                        BackupSubject::new(if spec.store(service).is_some() { &all } else { owner }, key),
+                        Some(policy),
+                    );
                 }
             }
         }

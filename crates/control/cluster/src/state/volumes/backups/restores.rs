@@ -66,9 +66,21 @@ impl RestorePlan {
         self.volumes.iter().any(|volume| volume.owner == *owner && volume.key == *key)
     }
 
-    /// Returns true if `replica` uses a volume of one of the owners.
+    /// Returns true if `replica` uses a volume of one of the owners, or is in a store with one.
     pub(crate) fn affects(&self, state: &State, replica: &ReplicaId) -> bool {
-        state.volume_owners(replica).iter().any(|owner| self.nodes.contains_key(owner))
+        state.volume_owners(replica).iter().any(|owner| self.replaces(state, owner))
+    }
+
+    fn replaces(&self, state: &State, owner: &VolumeOwner) -> bool {
+        self.nodes.contains_key(owner)
+            || state.store_of(owner).is_some()
+                && self.nodes.keys().any(|one| !one.shared && one.service == owner.service)
+    }
+
+    /// Returns the owners whose volumes the restore replaces, some of them twice.
+    pub(crate) fn replaced_owners<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a VolumeOwner> {
+        let members = self.nodes.keys().flat_map(|owner| state.volumes.owners_in(&owner.service));
+        self.nodes.keys().chain(members.filter(|owner| self.replaces(state, owner)))
     }
 }
 
@@ -105,7 +117,10 @@ impl VolumeToRestore {
 impl State {
     /// Returns the restore that is replacing volumes of `owner`.
     pub(crate) fn restore_of(&self, owner: &VolumeOwner) -> Option<&Restore> {
-        self.backups.restores.values().find(|restore| restore.plan.nodes.keys().any(|one| one.overlaps(owner)))
+        self.backups
+            .restores
+            .values()
+            .find(|Restore { plan, .. }| plan.replaces(self, owner) || plan.nodes.keys().any(|one| one.overlaps(owner)))
     }
 
     /// Returns true if `replica` is left out of its node's config, because its volumes are about to be replaced.
@@ -133,7 +148,10 @@ impl State {
             }
         }
         self.check_not_restoring(&plan.request.owner)?;
-        for VolumeToRestore { owner, key, .. } in &plan.volumes {
+        for VolumeToRestore { owner, key, source, .. } in &plan.volumes {
+            if let Some(store) = self.store_of(owner) {
+                self.volumes.check_source(&source.owner.service, store).map_err(VolumeRejection::Store)?;
+            }
             let copies = self.volumes.of(owner).iter().filter(|record| record.key == *key && !record.is_unrecorded());
             if copies.count() > MAX_ORPHANED_COPIES {
                 return Err(BackupRejection::TooManyOrphans { owner: owner.clone() }.into());
@@ -161,7 +179,7 @@ impl State {
         };
         let RestoreRequest { owner: named, from, .. } = &plan.request;
         let is_left_out = |owner: &VolumeOwner| {
-            !plan.nodes.contains_key(owner)
+            !plan.replaces(self, owner)
                 && !self.restore_sources(owner, from.as_ref().unwrap_or(named), &plan.request).is_empty()
         };
         plan.volumes.iter().any(|volume| is_undeclared(volume) || !self.backups.records.contains_key(&volume.source))
@@ -318,6 +336,10 @@ impl State {
                 record.preparation = Some(Preparation::Adopt);
             }
             self.volumes.edit(owner, |records| records.push(record));
+        }
+        for owner in plan.volumes.iter().map(|volume| &volume.owner).collect::<BTreeSet<_>>() {
+            removed.extend(self.make_seed(version, at, owner));
+            self.fit_members(&owner.service);
         }
         removed
     }

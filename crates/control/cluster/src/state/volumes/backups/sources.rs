@@ -55,7 +55,7 @@ impl State {
             if named.index.is_none() {
                 let indexes = record.own(if service.is_asleep() { 1 } else { service.replicas }).into_iter();
                 owners = indexes.map(|index| VolumeOwner { index: Some(index), ..named.clone() }).collect();
-            } else if service.replicas > 1 && service.backups.values().any(|policy| policy.replicated) {
+            } else if service.replicas > 1 && service.unit.store.is_some() {
                 return Err(BackupRejection::Replicated { owner: named.clone() });
             }
         }
@@ -73,7 +73,7 @@ impl State {
         let keys = self.declared_keys(owner);
         let has_named = |record: &BackupRecord| record.snapshots().any(|(_, snapshot)| is_named(request, snapshot));
         let source = |key: &Name| {
-            let is_replicated = self.declared_policy(owner, key).is_some_and(|policy| policy.replicated);
+            let is_replicated = self.store_of(owner).is_some();
             let index = from.index.or(owner.index.filter(|_| !is_replicated)).unwrap_or(ReplicaIndex::MIN);
             let mut candidates = self.backups.of(&VolumeOwner { index: Some(index), ..from.clone() });
             candidates.retain(|(_, record)| !record.repositories.is_empty());
@@ -82,7 +82,7 @@ impl State {
             if from.overlaps(owner) || keys.len() > 1 || source_keys.len() > 1 {
                 candidates.retain(|(subject, _)| subject.key == *key);
             }
-            // There are two if `replicated` was changed.
+            // There are two if the service has become a store, or has been one.
             let rank = |record: &BackupRecord| (has_named(record), record.latest().map(|(_, snapshot)| snapshot.time));
             let (subject, _) = candidates.into_iter().max_by_key(|(_, record)| rank(record))?;
             Some((key.clone(), subject.clone()))

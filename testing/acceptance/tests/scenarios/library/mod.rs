@@ -1,9 +1,12 @@
 //! The modules of docs/library.md on installed machines, with images made of this machine's packages.
 
+mod operations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::process::Command;
+use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_acceptance::{Machine, Network, Shell, wait_for};
@@ -30,6 +33,7 @@ def client(stores, env):
 struct LibraryCluster {
     main: Machine,
     nodes: BTreeMap<String, Machine>,
+    network: Rc<Network>,
 }
 
 impl LibraryCluster {
@@ -37,11 +41,12 @@ impl LibraryCluster {
     fn install(nodes: &[&str], parts: &[&str]) -> Self {
         require::programs(&["pg_ctlcluster", "/usr/lib/python3/dist-packages/psycopg2/__init__.py"]);
         let network = Network::new();
-        let mut cluster = Self { main: Machine::new(&network, "main"), nodes: BTreeMap::new() };
+        let mut cluster =
+            Self { main: Machine::new(&network, "main"), nodes: BTreeMap::new(), network: Rc::clone(&network) };
         let operator = cluster.operator();
         cluster.main.copy_program();
         build_image(parts).write_archive(&operator.host_path("/root/image.tar"));
-        fs::write(operator.host_path("/root/writer.py"), include_str!("../../library/writer.py")).unwrap();
+        fs::write(operator.host_path("/root/writer.py"), include_str!("../../../library/writer.py")).unwrap();
         operator.run("icefield install --new-cluster --yes");
         for name in nodes {
             let machine = Machine::new(&network, name);
@@ -71,21 +76,34 @@ impl LibraryCluster {
         wait_for(script, || self.operator().try_run(&format!("icefield exec {replica} -- sh -ec '{script}'")))
     }
 
+    /// Returns the status of `db`.
+    fn database(&self) -> Value {
+        let status = wait_for("the status", || self.operator().try_run("icefield status --json"));
+        let status: Value = serde_json::from_str(&status).unwrap();
+        status["services"].as_array().unwrap().iter().find(|service| service["name"] == "db").unwrap().clone()
+    }
+
+    /// Returns the placed replicas of `db`, each with its node.
+    fn replicas(&self) -> BTreeMap<String, String> {
+        let placed = |replica: &Value| Some((format!("db/{}", replica["index"]), replica["node"].as_str()?.to_owned()));
+        self.database()["replicas"].as_array().unwrap().iter().filter_map(placed).collect()
+    }
+
+    /// Returns the active replica of `db`, if there is exactly one.
+    fn active(&self) -> Option<String> {
+        let db = self.database();
+        let is_active = |replica: &&Value| replica["message"].as_str().is_some_and(|text| text.starts_with("active"));
+        let active: Vec<&Value> = db["replicas"].as_array().unwrap().iter().filter(is_active).collect();
+        (active.len() == 1).then(|| format!("db/{}", active[0]["index"]))
+    }
+
     /// Waits until all replicas of `db` are healthy and one is active. Returns that replica and its node.
     #[track_caller]
     fn settled_primary(&self) -> (String, String) {
         wait_for("a primary and two standbys", || {
-            let status: Value = serde_json::from_str(&self.operator().try_run("icefield status --json")?).unwrap();
-            let db = status["services"].as_array().unwrap().iter().find(|service| service["name"] == "db").unwrap();
-            let is_active =
-                |replica: &&Value| replica["message"].as_str().is_some_and(|text| text.starts_with("active"));
-            let active: Vec<&Value> = db["replicas"].as_array().unwrap().iter().filter(is_active).collect();
-            match active[..] {
-                [primary] if db["healthy"] == 3 => {
-                    Ok((format!("db/{}", primary["index"]), primary["node"].as_str().unwrap().to_owned()))
-                }
-                _ => Err(db.to_string()),
-            }
+            let db = self.database();
+            let primary = self.active().filter(|_| db["healthy"] == 3);
+            primary.and_then(|primary| self.replicas().remove_entry(&primary)).ok_or_else(|| db.to_string())
         })
     }
 
@@ -129,7 +147,7 @@ impl Drop for LibraryCluster {
 pub(crate) fn build_image(parts: &[&str]) -> TestImage {
     let directory = TempDir::new().unwrap();
     let mut script = Command::new("sh");
-    script.args(["-ec", include_str!("../../library/image.sh"), "image.sh"]).args(parts).current_dir(&directory);
+    script.args(["-ec", include_str!("../../../library/image.sh"), "image.sh"]).args(parts).current_dir(&directory);
     let output = script.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     TestImage::busybox().layer(output.stdout)

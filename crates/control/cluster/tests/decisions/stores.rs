@@ -1,0 +1,149 @@
+//! Stores: their lineage, and changes of their replica count.
+
+use icefield_api::{OrphanReason, RolloutAction, RolloutState};
+use icefield_cluster::state::VolumeStep;
+use icefield_cluster::{Applied, Command};
+use icefield_spec::{Membership, Spec};
+
+use crate::backups::{lose, owner};
+use crate::declare::{members, name, spec};
+use crate::volumes::{assert_refused, data_of, step};
+use crate::world::World;
+
+fn database(version: &str, replicas: u32) -> Spec {
+    spec(3, &[("db", members(version, replicas))])
+}
+
+fn change(world: &mut World, spec: &Spec) {
+    assert!(matches!(world.apply(spec), Applied::Done(_)));
+    world.until(60_000, World::is_settled);
+}
+
+fn scale(world: &mut World, replicas: Option<u32>) -> Applied {
+    world.propose(Command::Scale { at: world.time(), service: name("db"), replicas })
+}
+
+/// Returns the members by index, and their lineage.
+fn lineage(world: &World) -> (Vec<(u32, Membership)>, u64) {
+    let members = world.state.volumes.members(&name("db"));
+    let number = members.values().next().unwrap().lineage.number;
+    assert!(members.values().all(|copy| copy.lineage.number == number), "{members:?}");
+    (members.iter().map(|(index, copy)| (index.get(), copy.lineage.membership)).collect(), number)
+}
+
+/// Returns a store of three whose primary is db/2.
+fn after_a_failover() -> World {
+    let mut world = World::settled(&database("v1", 3));
+    let node = world.node_of("db/0").unwrap();
+    world.agents.get_mut(&node).unwrap().processes.clear();
+    world.run(3_000);
+    assert_eq!(world.primaries.last().unwrap().to_string(), "db/2");
+    world
+}
+
+#[test]
+fn only_the_first_replica_of_a_new_store_may_create_data() {
+    let mut world = World::new(3);
+    world.apply(&database("v1", 3));
+    world.until(1_000, |world| world.state.volumes.members(&name("db")).len() == 3);
+    assert_eq!(lineage(&world).0, [(0, Membership::Initial), (1, Membership::Joining), (2, Membership::Joining)]);
+    world.until(10_000, World::is_settled);
+    assert_eq!(lineage(&world).0, [0, 1, 2].map(|index| (index, Membership::Member)));
+}
+
+#[test]
+fn a_store_shrinks_to_its_primary_and_grows_with_new_volumes() {
+    let mut world = after_a_failover();
+    let (data, stale) = (data_of(&world, "db/2"), data_of(&world, "db/0"));
+    let (_, first) = lineage(&world);
+    change(&mut world, &database("v1", 1));
+    let (members, second) = lineage(&world);
+    assert_eq!((members, data_of(&world, "db/2")), (vec![(2, Membership::Seed)], data.clone()));
+    assert!(second > first);
+
+    scale(&mut world, Some(0));
+    world.until(5_000, World::is_settled);
+    scale(&mut world, None);
+    world.until(5_000, World::is_settled);
+    assert_eq!(data_of(&world, "db/2"), data, "it returns with its index");
+
+    change(&mut world, &database("v1", 3));
+    assert_eq!(lineage(&world), ([0, 1, 2].map(|index| (index, Membership::Member)).into(), second));
+    assert_eq!(data_of(&world, "db/2"), data);
+    assert_ne!(data_of(&world, "db/0"), stale);
+    assert_eq!(world.state.volumes.of(&owner("db/0"))[0].orphan_reason(), Some(OrphanReason::Retired));
+}
+
+#[test]
+fn a_failed_growth_leaves_the_single_server_running_and_is_not_rolled_back() {
+    let mut world = World::settled(&database("v1", 1));
+    let single = world.state.services["db"].target;
+    world.apply(&database("v2-crash", 3));
+    world.until(30_000, |world| {
+        assert_eq!(world.healthy("db"), 1);
+        world.state.services["db"].rollout.state == RolloutState::Failed
+    });
+    assert!(world.state.services["db"].rollout.message.contains("runs with 1 replica, not with 3"));
+    let undo = Command::RolloutAction { at: world.time(), service: name("db"), action: RolloutAction::Undo };
+    assert_refused(world.propose(undo), "runs with 1 replica, not with 3");
+    world.apply(&database("v1", 1));
+    world.until(30_000, |world| {
+        assert_eq!(world.healthy("db"), 1);
+        world.is_settled()
+    });
+    assert_eq!((lineage(&world).0, world.state.services["db"].target), (vec![(0, Membership::Initial)], single));
+}
+
+#[test]
+fn changes_that_do_not_fit_the_data_are_refused() {
+    let mut world = World::settled(&database("v1", 3));
+    assert_refused(scale(&mut world, Some(2)), "runs with 3 replicas, not with 2");
+    let mut reformatted = database("v1", 3);
+    let store = reformatted.services.get_mut("db").unwrap().unit.store.as_mut().unwrap();
+    store.immutable.insert("format".into(), "2".into());
+    assert_refused(world.apply(&reformatted), r#"has format = "1", which cannot change to "2""#);
+    change(&mut world, &spec(3, &[]));
+    assert_refused(world.apply(&reformatted), "cannot change");
+    assert_refused(world.apply(&database("v1", 1)), "start it with 3 replicas");
+}
+
+#[test]
+fn a_store_without_an_active_replica_does_not_shrink_until_a_copy_is_chosen() {
+    let mut world = after_a_failover();
+    for replica in ["db/0", "db/2"] {
+        let node = world.node_of(replica).unwrap();
+        lose(&mut world, &node);
+    }
+    let survivor = world.node_of("db/1").unwrap();
+    world.agents.get_mut(&survivor).unwrap().processes.values_mut().for_each(|process| process.active = None);
+    world.run(1_000);
+    world.apply(&database("v1", 1));
+    world.run(30_000);
+    assert_eq!(lineage(&world).0.len(), 3);
+    let message = world.status().services.remove(0).rollout.unwrap().message;
+    assert!(message.contains("waiting for an active replica"), "{message}");
+    for replica in ["db/0", "db/2"] {
+        step(&mut world, VolumeStep::Release { owner: owner(replica) });
+    }
+    world.until(10_000, World::is_settled);
+    assert_eq!(lineage(&world).0, [(1, Membership::Seed)]);
+}
+
+#[test]
+fn the_survivor_of_two_releases_restarts_as_the_seed() {
+    let mut world = World::settled(&spec(5, &[("db", members("v1", 3))]));
+    let (data, (_, before)) = (data_of(&world, "db/1"), lineage(&world));
+    for replica in ["db/0", "db/2"] {
+        let node = world.node_of(replica).unwrap();
+        lose(&mut world, &node);
+    }
+    for replica in ["db/0", "db/2"] {
+        step(&mut world, VolumeStep::Release { owner: owner(replica) });
+        world.run(100);
+    }
+    let (members, after) = lineage(&world);
+    assert_eq!(members, [(0, Membership::Joining), (1, Membership::Seed), (2, Membership::Joining)]);
+    assert!(after > before && world.state.services["db"].restarts.len() == 1);
+    world.until(10_000, World::is_settled);
+    assert_eq!(data_of(&world, "db/1"), data);
+}
