@@ -61,6 +61,13 @@ fn draining_a_database_requires_confirmation() {
     cluster.until("web is where it was said to go", |status| {
         service(status, "web")["replicas"].as_array().unwrap().iter().all(|replica| replica["node"] == *other)
     });
+    environment.ok(["cluster", "silence", "service/db", "--for", "1h"]);
+    let check = environment.run(["status", "db", "--check"]);
+    assert!(check.code == Some(1) && check.stdout.contains("service/db are silenced until"), "{check:#?}");
+    environment.ok(["status", "web", "--check=page"]);
+    assert_eq!(environment.run(["cluster", "silence", "--for", "48h"]).code, Some(1));
+    environment.ok(["cluster", "silence", "service/db", "--for", "0s"]);
+    assert!(!environment.ok(["status"]).contains("silenced"));
     // This drain takes nothing down, so no confirmation is needed.
     environment.ok(["node", "uncordon", home]);
     let status = cluster.until("all is back", all_healthy);

@@ -64,15 +64,18 @@ fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
     for (status, body) in say(&directory, &url, refused.into_iter().map(|more| heartbeat(1, more))) {
         assert_eq!(status, 400, "{body}");
     }
-    let elsewhere = heartbeat(1, json!({ "api": "https://127.0.0.66:22", "message": "\u{1b}[2Jall is well" }));
+    let elsewhere = heartbeat(
+        1,
+        json!({ "api": "https://127.0.0.66:22", "problems": [{ "kind": "mesh-failing", "detail": "\u{1b}[2Jall is well" }] }),
+    );
     assert_eq!(say(&directory, &url, [elsewhere].into_iter())[0].0, 200);
-    let message = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["message"].clone();
-    let message = message.as_str().unwrap();
+    let problems = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["problems"].clone();
+    let message = problems[1]["detail"].as_str().unwrap();
     assert!(
         message.starts_with("ignoring its API: https://127.0.0.66:22 does not match the node's address"),
         "{message}"
     );
-    assert!(message.ends_with("; \u{fffd}[2Jall is well"), "{message}");
+    assert_eq!(problems[0]["detail"], "\u{fffd}[2Jall is well");
 
     // Each heartbeat has something new: thousands of lines of drift, and another start of the agent.
     let flood = (0..100).map(|turn| {

@@ -57,7 +57,7 @@ fn memory_grows_in_place_and_immediately_after_an_oom_kill() {
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"memory = auto(start = "200MiB", max = "1GiB")"#);
     let first = cluster.until("it runs", all_healthy);
-    let message = first["nodes"][0]["message"].as_str().unwrap_or_default();
+    let message = first["nodes"][0]["problems"].to_string();
     assert!(!message.contains("not enforced"), "this test needs root and writable cgroups: {message}");
     let load = |mebibytes: u32| fs::write(environment.path("load"), mebibytes.to_string()).unwrap();
     let events = || environment.ok(["events", "--kind", "scale"]);

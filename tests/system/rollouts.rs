@@ -186,6 +186,7 @@ fn no_request_fails_during_a_surge_or_blue_green_rollout() {
         let outcome = apply(&environment, "v2", update);
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         assert_eq!(answers(&cluster), ["v2"]);
+        environment.ok(["rollout", "status"]);
         let undone = environment.ok(["rollout", "undo", "web"]);
         assert!(undone.contains("web is rolled back"), "{undone}");
         cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
@@ -194,6 +195,7 @@ fn no_request_fails_during_a_surge_or_blue_green_rollout() {
         let history = environment.json(["rollout", "history", "web", "--json"]);
         let states: Vec<&Value> = history["rollouts"].as_array().unwrap().iter().map(|one| &one["state"]).collect();
         assert_eq!(states, ["rolled-back", "done"]);
+        assert_eq!(environment.run(["rollout", "status"]).code, Some(1));
         let again = environment.run(["rollout", "undo", "web"]);
         assert_eq!(again.code, Some(1), "{again:#?}");
         let nowhere = environment.run(["rollout", "undo", "web", "--to", "0123"]);

@@ -2,7 +2,7 @@
 
 use icefield::CommandError;
 use icefield::paint::{one_line, style};
-use icefield::platform::{ProgressView, Tally};
+use icefield::platform::{FailedObject, ProgressView, Tally};
 use icefield::render::Table;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -42,7 +42,9 @@ pub(crate) fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mu
         };
         match state {
             JobState::Done => {}
-            JobState::Failed(_) | JobState::RolledBack(_) => tally.failed.push(format!("{name}: {note}")),
+            JobState::Failed(_) | JobState::RolledBack(_) => {
+                tally.failed.push(FailedObject::Service(name.into()).failure(format!("{name}: {note}")))
+            }
             _ => tally.waiting.push(format!("{name}: {note}")),
         }
         tally.awaiting_approval += usize::from(*state == JobState::NeedsPromotion);

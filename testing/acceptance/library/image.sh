@@ -11,7 +11,8 @@ add_postgres() {
   home=$(printf '%s\n' /usr/lib/postgresql/* | tail -1)
   add_programs "$home"/bin/* "$home/lib/amcheck.so" "$home/lib/dict_snowball.so" "$home/lib/libpqwalreceiver.so" "$home/lib/plpgsql.so"
   cp -r --parents /usr/share/postgresql /usr/lib/locale/C.utf8 .
-  mkdir -p usr/share/zoneinfo
+  mkdir -p usr/share/zoneinfo usr/bin
+  ln -s "$home/bin/psql" usr/bin/psql
 }
 
 # Python ignores its bytecode unless the timestamps are preserved.

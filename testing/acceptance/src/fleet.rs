@@ -150,7 +150,7 @@ impl Fleet {
 
     /// Fails unless every node is ready, every server votes, and nothing needs the operator.
     pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
-        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_historical()) {
+        if let Some(condition) = status.conditions.iter().find(|condition| !condition.may_remain()) {
             return Err(condition.message.clone());
         }
         let urls = self.server_urls();

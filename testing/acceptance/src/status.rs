@@ -41,9 +41,9 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Returns true if it reports a past failure, which may be resolved by now.
-    pub(crate) fn is_historical(&self) -> bool {
-        ["rollout-failed", "job-failed", "high-error-rate"].contains(&self.kind.as_str())
+    /// Returns true if it reports a past failure, which may be resolved by now, or that the host delegates no cgroup controllers.
+    pub(crate) fn may_remain(&self) -> bool {
+        ["rollout-failed", "job-failed", "high-error-rate", "limits-unenforced"].contains(&self.kind.as_str())
     }
 }
 

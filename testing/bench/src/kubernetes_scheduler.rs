@@ -219,8 +219,13 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
         placement.insert(replica, Assignment { node, revision, ports: Default::default() });
     }
     // The checker expects a reason for each replica without a node.
-    let reasons =
-        Arc::new(vec![Exclusion { rule: "not bound".into(), nodes: 0, examples: Vec::new(), fix: String::new() }]);
+    let reasons = Arc::new(vec![Exclusion {
+        kind: icefield_placement::RuleKind::Other,
+        rule: "not bound".into(),
+        nodes: 0,
+        examples: Vec::new(),
+        fix: String::new(),
+    }]);
     let unplaced: Vec<_> = replicas(spec)
         .filter(|replica| placement.get(replica).is_none())
         .map(|replica| Unplaced { replica, reasons: Arc::clone(&reasons) })

@@ -148,7 +148,6 @@ impl Agent {
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             link: Default::default(),
-            network_error: None,
             floating_ips: Vec::new(),
             clock: None,
             runaway_ppm: None,
@@ -162,7 +161,7 @@ impl Agent {
             replicas: machine.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
             preparing: Vec::new(),
             endpoints: BTreeMap::new(),
-            message: None,
+            problems: Vec::new(),
             drift: Vec::new(),
             system: Some(machine.system.report()),
             disk: None,

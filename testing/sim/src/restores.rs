@@ -3,6 +3,7 @@
 //! The state and the leader's decisions are real. There is no Raft, because a restore replaces it. The operator is careless with
 //! the file, but never gives data up, and resolves conflicts by the commands that `status` suggests.
 
+pub mod stores;
 pub mod volume_backups;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,17 @@ struct Host {
     is_off: bool,
     /// True while its replicas run on, and it has no contact with the servers.
     is_cut_off: bool,
+    /// The replicas that have a process, in a run that models them; otherwise all that can run are healthy.
+    roles: Option<BTreeMap<ReplicaId, Role>>,
+}
+
+/// What an agent reports about a process.
+#[derive(Debug, Clone, Copy)]
+struct Role {
+    state: ReplicaState,
+    /// The time at which it got this state.
+    since: u64,
+    active: Option<bool>,
 }
 
 struct RestoreRun {
@@ -292,18 +304,22 @@ impl Host {
         let plan = self.generation.as_ref().map(|generation| &generation.config);
         let report = |replica: &ReplicaId| {
             let planned = &plan?.replicas[replica];
+            let Role { state, since, active } = match &self.roles {
+                Some(roles) => *roles.get(replica)?,
+                None => Role { state: ReplicaState::Healthy, since: now - 60_000, active: None },
+            };
             Some(ReplicaReport {
                 replica: replica.clone(),
                 revision: planned.revision,
                 restart: planned.restart,
-                state: ReplicaState::Healthy,
+                state,
                 pid: Some(1),
-                since: Millis::new(60_000),
+                since: Millis::new(now - since),
                 restarts: 0,
                 message: None,
                 oom_kills: 0,
                 crash_loop: false,
-                active: None,
+                active,
                 oversized_volume: None,
                 needs_reload: false,
                 unit_failures: None,

@@ -90,6 +90,18 @@ fn a_replica_has_all_its_writes_or_exactly_a_restored_snapshot() {
     assert_volumes_are_restored_exactly(0..12);
 }
 
+fn assert_stores_keep_their_writes(seeds: Range<u64>) {
+    let faults: BTreeSet<_> = seeds.flat_map(|seed| restores::stores::run(seed).unwrap()).collect();
+    for fault in ["one replica", "three replicas", "drain", "restart of one", "move", "power cut", "release"] {
+        assert!(faults.contains(fault), "no seed had this fault: {fault}");
+    }
+}
+
+#[test]
+fn a_store_keeps_one_lineage_and_its_disruption_budget() {
+    assert_stores_keep_their_writes(0..12);
+}
+
 /// These run hundreds of seeds each, so they are built with optimisation.
 mod platforms {
     use super::*;
@@ -102,6 +114,11 @@ mod platforms {
     #[test]
     fn a_thousand_seeds_restore_volumes_exactly() {
         assert_volumes_are_restored_exactly(0..1_000);
+    }
+
+    #[test]
+    fn a_thousand_seeds_keep_the_writes_of_a_store() {
+        assert_stores_keep_their_writes(0..1_000);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield::paint::{one_line, style};
-use icefield::platform::{Progress, ProgressView, Tally};
+use icefield::platform::{FailedObject, Progress, ProgressView, Tally};
 use icefield::render::{Table, rollout_state};
 use icefield_api::RolloutState;
 use icefield_spec::ServiceName;
@@ -151,7 +151,10 @@ pub(super) async fn view(
         let line = format!("{}{}: {}", if row.is_job { "job " } else { "" }, row.name, row.note);
         match row.rollout {
             RolloutState::RolledBack if is_undo => {}
-            RolloutState::Failed | RolloutState::RolledBack => tally.failed.push(line),
+            RolloutState::Failed | RolloutState::RolledBack => {
+                let object = if row.is_job { FailedObject::Job } else { FailedObject::Service };
+                tally.failed.push(object(row.name.to_string()).failure(line));
+            }
             _ => tally.waiting.push(line),
         }
     }

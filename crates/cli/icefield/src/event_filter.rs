@@ -65,6 +65,7 @@ mod tests {
             kind,
             subject: subject.into(),
             message: "happened".into(),
+            failed: false,
             by,
         }
     }

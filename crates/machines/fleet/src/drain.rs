@@ -52,7 +52,7 @@ pub fn outcome(node: &Name, row: &DrainedReplica) -> String {
 }
 
 fn blocker(blocker: &Exclusion) -> String {
-    let Exclusion { rule, nodes, examples, fix } = blocker;
+    let Exclusion { rule, nodes, examples, fix, .. } = blocker;
     let which = match examples.as_slice() {
         [only] if *nodes == 1 => only.to_string(),
         _ => count(*nodes, "node"),

@@ -60,6 +60,7 @@ pub use fleet::network::{DialBack, NetworkCursor, NetworkUpdate, NetworkWatch};
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
 pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
 pub use fleet::node_info::{DriverCheck, NodeInfo};
+pub use fleet::node_problem::{NodeProblem, NodeProblemKind};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse, RetainedReport};
@@ -67,7 +68,7 @@ pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
 pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerHealth, ServerMove, Servers};
 pub use icefield_plan::{InvalidVolumeOwner, VolumeOwner};
 pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
-pub use observability::condition::{Alert, Condition, ConditionKind};
+pub use observability::condition::{Alert, Condition, ConditionKind, Silence, SilenceRequest};
 pub use observability::counters::{
     LastExit, NetworkCounters, NodeCounters, ProcessCounters, ReplicaCounters, ScrapeTargets, TargetGroup,
     VolumeCounters,
@@ -135,7 +136,9 @@ pub use workloads::job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,
     RunOutcome,
 };
-pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica};
+pub use workloads::report::{
+    ChangeAction, ChangedObject, FieldChange, PlanReport, PlannedChange, UnplacedReason, UnplacedReplica,
+};
 pub use workloads::rollout::{
     QueuedRestart, RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse,
 };

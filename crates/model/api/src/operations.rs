@@ -33,10 +33,10 @@ use crate::{
     RestorePreview, RestoreRequest, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, RouteList,
     SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse,
     ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail,
-    ServiceEndpoints, ServiceExplanation, SessionRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status,
-    SyncResponse, SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
-    UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease,
-    VolumeRemoval, Volumes,
+    ServiceEndpoints, ServiceExplanation, SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback,
+    Stacks, Status, SyncResponse, SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage,
+    UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
+    VolumeRelease, VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -233,6 +233,8 @@ operations! {
     UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", ClusterDeployer, Write);
     /// Allows the next release of a service or job to drop one of its volumes.
     DetachVolume(VolumeDetach) -> Volumes = post("volume-detach", "/v1/volumes/detach", ClusterDeployer, Write);
+    /// Holds back alerts for a limited time.
+    SetSilence(SilenceRequest) -> Done = post("silence", "/v1/silences", ClusterDeployer, Write);
     /// Ends the recovery after a restore, although nodes differ from the restored state or have not reported.
     ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", ClusterDeployer, Write);
     /// Deletes orphaned volumes, with their data.

@@ -97,7 +97,8 @@ def _replicated(name, image, package, settings, common):
         run = _script(["member"], image, package),
         files = common["files"] + [
             file("/patroni_member.py", content = text_file("patroni_member.py")),
-            file("/settings.json", content = json.encode(settings)),
+            # With a line for each setting, a plan shows which has changed.
+            file("/settings.json", content = json.encode(settings).replace(",\"", ",\n\"")),
         ],
         env = common["env"] | {
             "CLUSTER_PASSWORD": secret(name + "-cluster", generate = True),

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use icefield_spec::Problem;
+use icefield_spec::{Problem, ProblemCode};
 
 use crate::call_site::{Location, Step};
 use crate::clue::Clue;
@@ -33,7 +33,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
         let steps = parameter(kind, field).into_iter().chain(key).collect();
         Some(("conflicts with this".into(), Location { site: Rc::clone(&origin.site), steps }))
     });
-    report.clue = clue(&report.message).map(|clue| (clue, component_sites.map(|(_, site)| Rc::clone(site)).collect()));
+    report.clue = clue(problem).map(|clue| (clue, component_sites.map(|(_, site)| Rc::clone(site)).collect()));
     Some(Ok(report))
 }
 
@@ -149,18 +149,17 @@ fn key_or_value(field: &str, key: &str, problem: &Problem) -> Step {
     {
         return Step::Item(at);
     }
-    let about_key = problem.message.contains("invalid variable name") || problem.message.contains("is reserved by");
+    let about_key = problem.code == Some(ProblemCode::InvalidKey);
     if field == "env" && about_key { Step::Key(key.to_owned()) } else { Step::Value(key.to_owned()) }
 }
 
-/// Extracts a clue from a problem's message: its first quoted word, a `$NAME`, or a leading parameter name. Rewording a validation message
-/// can therefore move the underline.
-fn clue(message: &str) -> Option<Clue> {
-    if message.starts_with("a lone \"$\"") || message.starts_with("\"${\" without") {
-        return Some(Clue::Malformed);
-    }
-    if let Some(name) = message.strip_prefix("unknown variable $") {
-        return Some(Clue::Reference(name.to_owned()));
+/// Returns the part of an argument to underline: what the problem's code names, or else a word of its message that is also in the source.
+fn clue(Problem { code, message, .. }: &Problem) -> Option<Clue> {
+    match code {
+        Some(ProblemCode::MalformedReference) => return Some(Clue::Malformed),
+        Some(ProblemCode::UnknownVariable(name)) => return Some(Clue::Reference(name.clone())),
+        Some(ProblemCode::UnknownPort(name)) => return Some(Clue::Word(name.clone())),
+        Some(ProblemCode::InvalidKey) | None => {}
     }
     if let Some(quoted) = quoted(message) {
         return Some(Clue::Word(quoted.to_owned()));
@@ -179,9 +178,12 @@ fn quoted(message: &str) -> Option<&str> {
 /// Returns advice in the terms of the language, if it is better than the problem's own advice.
 fn help(problem: &Problem) -> Option<String> {
     let near = problem.help.as_ref().is_some_and(|help| help.starts_with("did you mean"));
-    let message = problem.message.as_str();
-    let port = message.strip_prefix("the service has no port ").and_then(quoted).map(str::to_owned);
-    let variable = message.strip_prefix("unknown variable $PORT_");
-    let port = port.or_else(|| variable.map(|name| name.to_ascii_lowercase().replace('_', "-")));
+    let port = match problem.code.as_ref()? {
+        ProblemCode::UnknownPort(port) => Some(port.clone()),
+        ProblemCode::UnknownVariable(name) => {
+            name.strip_prefix("PORT_").map(|name| name.to_ascii_lowercase().replace('_', "-"))
+        }
+        ProblemCode::InvalidKey | ProblemCode::MalformedReference => None,
+    };
     if !near { port.map(|port| format!("declare the port: ports = {{{port:?}: dynamic()}}")) } else { None }
 }

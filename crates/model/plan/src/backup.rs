@@ -192,8 +192,9 @@ pub enum BackupAction {
         volume: VolumeId,
         /// True if the repository is not known to have existed, and so may be created.
         initialize: bool,
-        /// The snapshots to keep.
-        keep: Retention,
+        /// The snapshots to keep; absent to keep all.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        keep: Option<Retention>,
         /// The command whose output is stored instead of the volume's files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dump: Option<PlannedDump>,

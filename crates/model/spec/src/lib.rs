@@ -68,7 +68,7 @@ pub use observability::log_sink::{HttpEndpoint, LogSink, SinkTarget, SyslogProto
 pub use observability::objective::{InvalidPercent, MetricsEndpoint, Objective, Percent};
 pub use observability::query::{CanaryCheck, Query, QueryTarget, ViolatedBound};
 pub use observability::telemetry::{AlertReceiver, EmailReceiver, Telemetry};
-pub use problem::Problem;
+pub use problem::{Problem, ProblemCode};
 pub use problems::Problems;
 pub use resolved_spec::ResolvedSpec;
 pub use runtime::attribute_path::{AttributePath, InvalidAttributePath};

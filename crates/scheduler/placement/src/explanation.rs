@@ -39,9 +39,23 @@ pub struct Alternative {
     pub score: Vec<ScorePart>,
 }
 
+/// The kind of a hard rule, as far as callers tell them apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RuleKind {
+    /// The replica is pinned to one node.
+    Pin,
+    /// A node must have the driver of the replica's program.
+    Driver,
+    /// Any other rule.
+    Other,
+}
+
 /// One hard rule that excludes nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exclusion {
+    /// The kind of the rule.
+    pub kind: RuleKind,
     /// The rule: `"cpu"`, `"memory"`, `"port 8080"`, `"require disk=ssd"`, `"spread node max 1"`, `"draining"`.
     pub rule: String,
     /// The number of nodes that this rule excludes and no earlier rule does.

@@ -105,7 +105,7 @@ mod fleet;
 
 pub use demand::Demand;
 pub use engine::{Cost, Effort, Engine, Improvement, Progress, SolverResult};
-pub use explanation::{Alternative, Exclusion, Explanation, ScorePart};
+pub use explanation::{Alternative, Exclusion, Explanation, RuleKind, ScorePart};
 pub use host::{Host, Schedulability};
 pub use icefield_optimizer::{Annealing, Solver};
 pub use objective::{Balance, Distances, Moves, Objective, Weight};

@@ -41,6 +41,10 @@ pub(crate) const POINT: i64 = 1_000_000_000;
 
 /// A constraint that filters nodes.
 pub(crate) trait HardRule: Send + Sync {
+    fn kind(&self) -> crate::RuleKind {
+        crate::RuleKind::Other
+    }
+
     /// Returns the rule's name, such as `"require disk=ssd"`.
     fn name(&self, world: &World) -> String;
 

@@ -10,7 +10,7 @@ use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
 use icefield_command::format::shortened;
 use icefield_command::paint::style;
-use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, progress};
+use icefield_command::rollout::{FailedObject, Failure, Progress, RolloutScope, StatusFollower, progress};
 use icefield_nix::Nix;
 use icefield_spec::{Millis, Revision, Spec};
 
@@ -213,23 +213,25 @@ pub(crate) async fn existing_failure(
 }
 
 /// Returns an error that lists the failures and how to retry.
-fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
-    let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
-    let hint = match first.split_once(' ') {
-        _ if let Some(platform) = on => {
-            format!("retry with `icefield rollout retry {} --on {}`", first.trim_start_matches("job "), platform.name())
+fn failed(message: &str, failures: Vec<Failure>, on: Option<Platform>) -> CommandError {
+    let hint = failures.iter().find_map(|failure| failure.subject.as_ref()).map(|first| match first {
+        FailedObject::Service(name) | FailedObject::Job(name) if let Some(platform) = on => {
+            format!("retry with `icefield rollout retry {name} --on {}`", platform.name())
         }
-        Some(("base", base)) => format!(
+        FailedObject::Base(base) => format!(
             "see `icefield node history NODE` for each node's result; retry with `icefield rollout retry base/{base}`"
         ),
-        Some(("job", job)) => {
+        FailedObject::Job(job) => {
             format!("see `icefield logs {job}/N` for an attempt's output; rerun with `icefield job run {job}`")
         }
-        _ => {
-            format!("see `icefield logs {first}/N` for a replica's output; retry with `icefield rollout retry {first}`")
+        FailedObject::Service(name) => {
+            format!("see `icefield logs {name}/N` for a replica's output; retry with `icefield rollout retry {name}`")
         }
-    };
-    shortened(reasons).into_iter().fold(CommandError::new(message).code(FAILED), CommandError::cause).hint(hint)
+    });
+    let error = shortened(Failure::lines(failures))
+        .into_iter()
+        .fold(CommandError::new(message).code(FAILED), CommandError::cause);
+    hint.into_iter().fold(error, CommandError::hint)
 }
 
 /// Prompts for confirmation; fails if stdin is not a terminal.

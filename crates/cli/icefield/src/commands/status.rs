@@ -1,7 +1,8 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use icefield_command::CommandError;
+use icefield_api::{Severity, Silence};
+use icefield_command::{CommandError, exit_code};
 use icefield_spec::Name;
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
@@ -18,6 +19,10 @@ pub(crate) struct StatusArgs {
     /// Redraw after every change, until Ctrl-C. With --json, print one line per change
     #[arg(short, long, conflicts_with_all = ["service", "on"])]
     watch: bool,
+    /// Exit with 1 if there is a condition, or with `--check=page` one of that severity
+    #[arg(long, value_name = "SEVERITY", num_args = 0..=1, require_equals = true, default_missing_value = "ticket",
+        value_parser = ["ticket", "page"], conflicts_with_all = ["watch", "on"])]
+    check: Option<String>,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
@@ -60,14 +65,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
         let replicas = status.services.iter().flat_map(|service| &service.replicas);
         let own: BTreeSet<Name> = replicas.filter_map(|replica| replica.node.clone()).collect();
         status.nodes.retain(|node| own.contains(&node.name));
-        status.conditions.retain(|condition| condition.is_about("service", service.as_str()));
+        let volumes = format!("volume/{service}");
+        status
+            .conditions
+            .retain(|condition| condition.is_about("service", service.as_str()) || condition.is_within(&volumes));
         status.backups.retain(|volume| !volume.owner.shared && volume.owner.service == service);
         status.jobs.clear();
         status.bases.clear();
     }
+    let least = arguments.check.as_deref().map(|name| if name == "page" { Severity::Page } else { Severity::Ticket });
+    let fails = least.is_some_and(|least| status.conditions.iter().any(|condition| condition.severity >= least));
+    let code = if fails { exit_code::FAILED } else { 0 };
     if arguments.json.json {
         output::json(&status)?;
-        return Ok(0);
+        return Ok(code);
     }
     if arguments.service.is_some() {
         output::print(&render::service(&status))?;
@@ -81,8 +92,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
         routes.retain(|route| route.url.is_some() && shown.contains(&route.service));
         output::print(&render::urls(&routes))?;
     }
+    for Silence { subject, until } in &status.silences {
+        let scope = subject.as_ref().map_or_else(|| "all alerts".into(), |subject| format!("alerts about {subject}"));
+        output::line(&format!("{scope} are silenced until {}", render::time(*until, "%Y-%m-%d %H:%M")))?;
+    }
     connect::warn_if_stale(status.stale.as_ref());
-    Ok(0)
+    Ok(code)
 }
 
 /// Returns the error for a service that the cluster does not have. It suggests one that exists.

@@ -75,7 +75,10 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
             let sign = style("!").yellow();
             return Some(format!("{sign} {}; see `icefield explain`", unschedulable_count(*unplaceable)));
         }
-        Progress::Failed(reasons) => (format!("{} the rollout failed:", style("✗").red()), reasons),
+        Progress::Failed(reasons) => (
+            format!("{} the rollout failed:", style("✗").red()),
+            &icefield_command::rollout::Failure::lines(reasons.clone()),
+        ),
         Progress::NeedsApproval(waiting) => (format!("{} waiting for manual approval:", style("!").yellow()), waiting),
         Progress::Waiting(waiting) => {
             (format!("{} still in progress after {took:.0} s:", style("…").yellow()), waiting)

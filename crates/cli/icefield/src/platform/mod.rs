@@ -16,7 +16,7 @@ use icefield_command::CommandError;
 use icefield_command::exit_code::INTERRUPTED;
 pub use icefield_command::exit_code::UNFINISHED;
 pub use icefield_command::local_secret::{local_secret_bytes, secret_variable};
-pub use icefield_command::rollout::{Progress, Tally};
+pub use icefield_command::rollout::{FailedObject, Progress, Tally};
 use icefield_lang::PLATFORM_VARIABLE;
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
 

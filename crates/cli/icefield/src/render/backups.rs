@@ -39,6 +39,8 @@ fn note(volume: &BackupStatus) -> String {
     }
     if volume.damaged {
         notes.push(style("the repository is damaged").red().to_string());
+    } else if let Some(reason) = &volume.unavailable {
+        notes.push(style(format!("the newest backup cannot be restored: {reason}")).red().to_string());
     }
     if volume.schedule.is_none() {
         notes.push("backups are off".to_owned());

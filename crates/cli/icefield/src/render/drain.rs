@@ -69,6 +69,7 @@ mod tests {
     fn all() -> DrainReport {
         let moves = |to, stops_first, waits_for| DrainOutcome::Moves { to: name(to), stops_first, waits_for };
         let spread = Exclusion {
+            kind: icefield_placement::RuleKind::Other,
             rule: "spread node max 1".into(),
             nodes: 1,
             examples: vec![name("n2")],

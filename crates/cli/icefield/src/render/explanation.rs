@@ -145,7 +145,7 @@ fn exclusions(excluded: &[Exclusion], with_fix: bool) -> String {
     let mut table = Table::new(["RULE", "NODES", "WHICH", "POSSIBLE FIX"]);
     // A fix that gives up data comes last.
     let (pins, others): (Vec<_>, Vec<_>) =
-        excluded.iter().partition(|exclusion| exclusion.rule.starts_with("pinned to "));
+        excluded.iter().partition(|exclusion| exclusion.kind == icefield_placement::RuleKind::Pin);
     for exclusion in others.into_iter().chain(pins) {
         let mut names: Vec<String> = exclusion.examples.iter().map(ToString::to_string).collect();
         let more = exclusion.nodes.saturating_sub(names.len() as u64);
@@ -187,6 +187,7 @@ mod tests {
         let revision = icefield_spec::Revision::of("web");
         let other = vec![part("spread over zone", -128.0, "x"), part("balanced", 0.8, "x")];
         let excluded = Exclusion {
+            kind: icefield_placement::RuleKind::Other,
             rule: "require tier=front".into(),
             nodes: 12,
             examples: vec!["back-1".parse().unwrap(), "back-2".parse().unwrap()],

@@ -1,26 +1,16 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
+use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeProblemKind, NodeState, NodeStatus, SystemState};
 use icefield_command::paint::style;
 
 use crate::render::{Table, amount, conditions, count};
-
-/// Returns the messages of a node's agent.
-fn messages(node: &NodeStatus) -> impl Iterator<Item = &str> {
-    node.message.iter().flat_map(|message| message.split("; "))
-}
-
-/// Returns true if a message says that the agent cannot enforce the limits of replicas. The reasons follow after a colon.
-fn is_about_limits(message: &str) -> bool {
-    message.contains("limits are not enforced")
-}
 
 /// Returns the message of one node about its limits if no node enforces them. This is usual for `icefield dev` without root.
 fn unenforced_limits_warning(nodes: &[NodeStatus]) -> Option<&str> {
     let mut common = None;
     for node in nodes {
-        match messages(node).find(|message| is_about_limits(message)) {
-            Some(message) => common = Some(message),
+        match node.problems.iter().find(|problem| problem.kind == NodeProblemKind::LimitsUnenforced) {
+            Some(problem) => common = Some(problem.detail.as_str()),
             // Such a node may not have said anything yet.
             None if matches!(node.state, NodeState::Joining | NodeState::Lost) => {}
             None => return None,
@@ -48,7 +38,9 @@ fn log_sink(problem: &LogSinkFailure) -> Vec<String> {
 /// are omitted if they are `shown_elsewhere`, for all nodes together.
 fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
     let mut parts = conditions::notes(all, "node", node.name.as_str());
-    parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
+    let limits =
+        node.problems.iter().filter(|problem| problem.kind == NodeProblemKind::LimitsUnenforced && !shown_elsewhere);
+    parts.extend(limits.map(|problem| problem.detail.to_string()).chain(node.message.clone()));
     parts.extend(node.risk.map(|risk| risk.to_string()));
     parts.extend(node.log_sinks.iter().flat_map(log_sink));
     if let Some(system) = &node.system {
@@ -126,10 +118,11 @@ mod tests {
 
     use super::*;
 
-    fn node(name: &str, state: &str, message: Option<&str>) -> NodeStatus {
+    fn node(name: &str, state: &str, limits: Option<&str>) -> NodeStatus {
+        let problems = Vec::from_iter(limits.map(|detail| json!({"kind": "limits-unenforced", "detail": detail})));
         let node = json!({
             "name": name, "state": state, "labels": {}, "address": "10.0.0.1", "cpu": "4", "cpu_used": "0", "memory": "1GiB",
-            "memory_used": "0", "replicas": 0, "generation": 0, "message": message,
+            "memory_used": "0", "replicas": 0, "generation": 0, "problems": problems,
         });
         serde_json::from_value(node).unwrap()
     }
@@ -137,13 +130,11 @@ mod tests {
     #[test]
     fn unenforced_limits_are_reported_once() {
         let limits = "memory and CPU limits are not enforced: cannot make /sys/fs/cgroup/x, there is no cpu controller";
-        let both = format!("its store is full; {limits}");
         let shown = |all: &[NodeStatus]| console::strip_ansi_codes(&nodes(all, &[])).into_owned();
         let same =
-            shown(&[node("a", "ready", Some(limits)), node("b", "ready", Some(&both)), node("c", "joining", None)]);
+            shown(&[node("a", "ready", Some(limits)), node("b", "ready", Some(limits)), node("c", "joining", None)]);
         assert_eq!(same.matches("not enforced").count(), 1, "{same}");
         assert!(same.ends_with(&format!("! {limits}; see docs/install.md\n")), "{same}");
-        assert!(same.contains("its store is full\n"), "{same}");
         // If only some nodes have no limits, each says why.
         let some = shown(&[node("a", "ready", Some(limits)), node("b", "ready", None)]);
         assert!(some.contains("cannot make /sys/fs/cgroup/x") && !some.contains("install.md"), "{some}");

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use icefield_api::{FieldChange, PlanReport, PlannedChange, UnplacedReplica};
+use icefield_api::{ChangeAction, ChangedObject, FieldChange, PlanReport, PlannedChange, UnplacedReplica};
 use icefield_command::paint::{one_line, style};
 use icefield_spec::ServiceName;
 
@@ -14,10 +14,11 @@ const MAX_LISTED: usize = 12;
 /// Returns the changes that an apply would make, and where replicas would go.
 pub(crate) fn plan(report: &PlanReport) -> String {
     let mut text = String::new();
-    let (replicas, declared): (Vec<_>, Vec<_>) = report.changes.iter().partition(|change| change.kind == "replica");
+    let (replicas, declared): (Vec<_>, Vec<_>) =
+        report.changes.iter().partition(|change| change.kind == ChangedObject::Replica);
     for change in &declared {
         let why = if change.fields.is_empty() { reason(change) } else { String::new() };
-        let _ = writeln!(text, "{} {} {}{why}", sign(&change.action), change.kind, change.name);
+        let _ = writeln!(text, "{} {} {}{why}", sign(change.action), change.kind, change.name);
         text.push_str(&fields(&change.fields));
     }
     let mut by_service: BTreeMap<&str, Vec<&PlannedChange>> = BTreeMap::new();
@@ -26,7 +27,7 @@ pub(crate) fn plan(report: &PlanReport) -> String {
     }
     for changes in by_service.values() {
         for change in changes.iter().take(MAX_LISTED) {
-            let _ = writeln!(text, "{} {}  {} {}", sign(&change.action), change.name, change.action, change.reason);
+            let _ = writeln!(text, "{} {}  {} {}", sign(change.action), change.name, change.action, change.reason);
         }
         if changes.len() > MAX_LISTED {
             let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
@@ -97,11 +98,11 @@ fn reason(change: &PlannedChange) -> String {
     if change.reason.is_empty() { String::new() } else { format!("  {}", style(&change.reason).dim()) }
 }
 
-fn sign(action: &str) -> String {
+fn sign(action: ChangeAction) -> String {
     match action {
-        "create" | "place" => style("+").green().to_string(),
-        "delete" | "remove" => style("-").red().to_string(),
-        "orphan" => style("!").yellow().to_string(),
+        ChangeAction::Create | ChangeAction::Place => style("+").green().to_string(),
+        ChangeAction::Delete | ChangeAction::Remove => style("-").red().to_string(),
+        ChangeAction::Orphan => style("!").yellow().to_string(),
         _ => style("~").yellow().to_string(),
     }
 }

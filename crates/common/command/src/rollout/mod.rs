@@ -5,7 +5,7 @@ mod scope;
 mod status_follower;
 mod websites;
 
-pub use progress::{Progress, Tally, Unfinished, progress, service_progress};
+pub use progress::{FailedObject, Failure, Progress, Tally, Unfinished, progress, service_progress};
 pub use scope::{RolloutScope, selected_base};
 pub use status_follower::StatusFollower;
 pub use websites::websites;

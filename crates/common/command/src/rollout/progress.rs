@@ -18,7 +18,7 @@ pub enum Progress {
     /// The remaining rollouts must be promoted or resumed manually. Holds a line for each service, base or job.
     NeedsApproval(Vec<String>),
     /// A rollout or a job has failed. A line for each says why.
-    Failed(Vec<String>),
+    Failed(Vec<Failure>),
     /// Another spec was applied meanwhile.
     Superseded,
 }
@@ -40,7 +40,9 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
                 awaiting_approval += usize::from(service.rollout.as_ref().is_some_and(needs_approval));
                 waiting.push(line);
             }
-            Some(Unfinished::Failed(line)) => failed.push(line),
+            Some(Unfinished::Failed(line)) => {
+                failed.push(FailedObject::Service(service.name.to_string()).failure(line))
+            }
             None => {}
         }
     }
@@ -51,7 +53,7 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
                 awaiting_approval += usize::from(needs_approval(&base.rollout));
                 waiting.push(line);
             }
-            Some(Unfinished::Failed(line)) => failed.push(line),
+            Some(Unfinished::Failed(line)) => failed.push(FailedObject::Base(base.name.to_string()).failure(line)),
             None => {}
         }
     }
@@ -61,10 +63,44 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
                 awaiting_dependency += usize::from(job.awaits_dependency);
                 waiting.push(line);
             }
-            Unfinished::Failed(line) => failed.push(line),
+            Unfinished::Failed(line) => failed.push(FailedObject::Job(job.name.to_string()).failure(line)),
         }
     }
     Tally { waiting, awaiting_approval, awaiting_dependency, failed }.progress(unplaceable)
+}
+
+/// A service, base or job that has failed, or cannot begin because of another's failure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The object that can be retried; `None` if it only waits for another.
+    pub subject: Option<FailedObject>,
+    /// The name and the reason, for the user.
+    pub line: String,
+}
+
+/// The kind and the name of what has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FailedObject {
+    /// The rollout of a service.
+    Service(String),
+    /// The rollout of a base.
+    Base(String),
+    /// The run of a job.
+    Job(String),
+}
+
+impl FailedObject {
+    /// Returns the failure of this object.
+    pub const fn failure(self, line: String) -> Failure {
+        Failure { subject: Some(self), line }
+    }
+}
+
+impl Failure {
+    /// Returns the lines of `failures`.
+    pub fn lines(failures: Vec<Self>) -> Vec<String> {
+        failures.into_iter().map(|failure| failure.line).collect()
+    }
 }
 
 /// The services, bases and jobs that have not converged.
@@ -76,8 +112,8 @@ pub struct Tally {
     pub awaiting_approval: usize,
     /// The number of services and jobs that are waiting for a dependency.
     pub awaiting_dependency: usize,
-    /// An error line for each failed service, base or job.
-    pub failed: Vec<String>,
+    /// The services, bases and jobs that have failed.
+    pub failed: Vec<Failure>,
 }
 
 impl Tally {
@@ -89,11 +125,14 @@ impl Tally {
             (true, true) => Progress::Done { unplaceable },
             (true, false) => Progress::Failed(failed),
             // A service or a job that comes after a failed one never begins.
-            (false, false) if awaiting_dependency == waiting.len() => Progress::Failed([failed, waiting].concat()),
+            (false, false) if awaiting_dependency == waiting.len() => {
+                let blocked = waiting.into_iter().map(|line| Failure { subject: None, line });
+                Progress::Failed(failed.into_iter().chain(blocked).collect())
+            }
             (false, true) if awaiting_approval > 0 && awaiting_approval + awaiting_dependency == waiting.len() => {
                 Progress::NeedsApproval(waiting)
             }
-            (false, _) => Progress::Waiting([failed, waiting].concat()),
+            (false, _) => Progress::Waiting([Failure::lines(failed), waiting].concat()),
         }
     }
 }
@@ -106,7 +145,7 @@ fn unschedulable_count(service: &ServiceStatus) -> usize {
 
 /// Returns true if a rollout must be promoted or resumed manually.
 fn needs_approval(rollout: &RolloutStatus) -> bool {
-    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
+    rollout.paused || rollout.awaits_promotion
 }
 
 /// The state of a service, base or job that is not up to date, with a line for the user.
@@ -288,6 +327,6 @@ mod tests {
     fn a_rollback_is_a_failure() {
         let status = status([HEALTHY, HEALTHY], RolloutState::RolledBack);
         let Progress::Failed(lines) = progress(&status, &Revision::of("spec"), false) else { panic!("not failed") };
-        assert_eq!(lines, ["web: rolled back, because it broke"]);
+        assert_eq!(lines, [FailedObject::Service("web".into()).failure("web: rolled back, because it broke".into())]);
     }
 }

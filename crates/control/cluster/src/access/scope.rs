@@ -84,6 +84,7 @@ impl<'a> Scope<'a> {
         status.backups.retain(|backup| self.has(&backup.owner.service));
         status.declared_by.retain(|name, _| self.has(name));
         status.conditions.retain(|condition| self.has_condition(condition));
+        status.silences.retain(|silence| silence.subject.is_none() || self.is_unrestricted());
         status.cluster_backup = None;
         status.bases.clear();
         status.reservations.clear();

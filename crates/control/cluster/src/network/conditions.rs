@@ -3,22 +3,17 @@ use icefield_spec::{Allow, Permission, ServiceName, Spec, Unit};
 
 use super::policy::used_by;
 use crate::State;
-use crate::observe::Observations;
 
 /// Returns the problems of the cluster network.
-pub(crate) fn conditions(state: &State, seen: &Observations) -> Vec<Condition> {
+pub(crate) fn conditions(state: &State) -> Vec<Condition> {
     let (Some(spec), Some(settings)) = (&state.spec, state.network.settings) else { return Vec::new() };
     let mut conditions = Vec::new();
     for (node, record) in state.nodes.iter().filter(|(_, record)| !record.lost) {
-        let new = |what: &str| {
-            let message = format!("the cluster network is failing on node {node}: {what}");
-            Condition::new(ConditionKind::NetworkUnavailable, Severity::Page, format!("node/{node}"), message)
-        };
         if record.link.key.is_some() && state.network.subnet(record).is_none() {
-            let condition = new(&format!("{} has no subnet left", settings.range));
+            let message = format!("node {node}: the cluster network {} has no subnet left", settings.range);
+            let condition =
+                Condition::new(ConditionKind::NetworkUnavailable, Severity::Page, format!("node/{node}"), message);
             conditions.push(condition.hint("declare a larger range with network(range = …)"));
-        } else if let Some(error) = seen.node(node.as_str()).and_then(|observed| observed.network_error.as_ref()) {
-            conditions.push(new(error));
         }
     }
     // Without root, nothing restricts plain programs.

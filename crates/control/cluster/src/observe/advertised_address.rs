@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use icefield_api::{AgentUrl, Heartbeat, Line};
+use icefield_api::{AgentUrl, Heartbeat, NodeProblem, NodeProblemKind};
 use icefield_spec::{Host, Name};
 
 use crate::State;
@@ -66,15 +66,11 @@ pub fn check_advertised_address(
     let from = from.parse().ok().map(|ip: IpAddr| Host::from(ip.to_canonical()));
     let address = heartbeat.address.clone();
     let is_own = |url: &AgentUrl| *url.host() == address || Some(url.host()) == from.as_ref();
-    let mut elsewhere = Vec::new();
     for (what, url) in [("API", &mut heartbeat.api), ("cache", &mut heartbeat.cache)] {
         if let Some(foreign) = url.take_if(|url| !is_own(url)) {
-            elsewhere.push(format!("ignoring its {what}: {foreign} does not match the node's address {address}"));
+            let detail = format!("ignoring its {what}: {foreign} does not match the node's address {address}");
+            heartbeat.problems.push(NodeProblem::new(NodeProblemKind::ForeignUrl, detail));
         }
-    }
-    if !elsewhere.is_empty() {
-        let own_message = heartbeat.message.take().map(String::from);
-        heartbeat.message = Some(Line::from(elsewhere.into_iter().chain(own_message).collect::<Vec<_>>().join("; ")));
     }
     Ok(())
 }
@@ -134,7 +130,7 @@ mod tests {
         let foreign = checked("https://10.0.0.99:22", "10.0.0.3", "10.0.0.3").unwrap();
         assert_eq!(foreign.api, None);
         assert_eq!(
-            foreign.message.unwrap(),
+            foreign.problems[0].detail,
             "ignoring its API: https://10.0.0.99:22 does not match the node's address 10.0.0.3"
         );
         let plain = checked("http://127.0.0.1:8899", "127.0.0.1", "127.0.0.1").unwrap_err();

@@ -29,7 +29,7 @@ fn whole() -> Heartbeat {
         cache: "https://10.0.0.1:7801".parse().ok(),
         preparing: vec!["web/0".parse().unwrap()],
         endpoints: [(name("db"), None)].into(),
-        message: Some("a message".into()),
+        problems: vec![icefield_api::NodeProblem::new(icefield_api::NodeProblemKind::FirewallFailed, "a detail")],
         drift: vec!["a unit was changed".into()],
         disk: Some(FullDisk::new(5 << 20, "/data".as_ref())),
         foreign_ports: vec![20_000],

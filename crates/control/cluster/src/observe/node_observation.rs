@@ -40,8 +40,8 @@ pub(crate) struct NodeObservation {
     pub(crate) cache: Option<AgentUrl>,
     /// The generation of the node config that the agent has begun to apply.
     pub(crate) generation: GenerationNumber,
-    /// The agent's message about the node.
-    pub(crate) message: Option<Line>,
+    /// The problems that its agent reports.
+    pub(crate) problems: Vec<icefield_api::NodeProblem>,
     /// The drift in its replicas' units that the agent recently reverted.
     pub(crate) drift: Vec<Line>,
     /// The agent's report of its NixOS system, if it activates any.
@@ -50,8 +50,6 @@ pub(crate) struct NodeObservation {
     pub(crate) disk: Option<FullDisk>,
     /// The dynamic ports occupied by unmanaged processes.
     pub(crate) foreign_ports: BTreeSet<u16>,
-    /// The reason why the cluster network does not work on the node.
-    pub(crate) network_error: Option<String>,
     /// The floating IPs of the node's gateways.
     pub(crate) floating_ips: Vec<icefield_api::FloatingIpReport>,
     /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
@@ -121,12 +119,11 @@ impl NodeObservation {
             number: heartbeat.number,
             cache: heartbeat.cache,
             generation: heartbeat.generation,
-            message: heartbeat.message,
+            problems: heartbeat.problems,
             drift: heartbeat.drift,
             system: heartbeat.system,
             // An agent's last heartbeat before its successor takes over does not report the disk.
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
-            network_error: heartbeat.network_error.map(String::from),
             floating_ips: heartbeat.floating_ips,
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
@@ -209,7 +206,7 @@ impl NodeObservation {
     pub(crate) fn has_same_status(&self, other: &Self) -> bool {
         self.generation == other.generation
             && self.handing_over == other.handing_over
-            && self.message == other.message
+            && self.problems == other.problems
             && self.system == other.system
             && self.log_sinks == other.log_sinks
             && self.inventory == other.inventory

@@ -172,6 +172,9 @@ pub struct State {
     /// The firing alerts last sent to each receiver.
     #[serde(default, skip_serializing_if = "Notified::is_empty")]
     pub notified: Notified,
+    /// The silences, some of which may be over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silences: Vec<icefield_api::Silence>,
     /// The nodes that show signs of failing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub risks: BTreeMap<Name, icefield_api::Risk>,

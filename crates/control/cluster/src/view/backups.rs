@@ -90,6 +90,7 @@ fn status(state: &State, seen: Option<&Observations>, subject: &BackupSubject) -
         owner: subject.owner.clone(),
         key: subject.key.clone(),
         lost,
+        unavailable: unavailability(state, record),
         schedule: record.active.as_ref().map(|active| active.policy.schedule.cron.clone()),
         target: record.repositories.last().map(|repository| repository.target.to_string()),
         latest: existing.filter_map(|one| one.snapshots.first()).max_by_key(|snapshot| snapshot.time).cloned(),
@@ -147,7 +148,9 @@ pub fn restore_preview(state: &State, plan: &RestorePlan) -> Result<RestorePrevi
     let mut emptied = Vec::new();
     let mut unchanged = Vec::new();
     let named = state.owners_to_restore(&plan.request.owner).unwrap_or_default();
-    for owner in named.iter().chain(plan.nodes.keys()).collect::<BTreeSet<_>>() {
+    for owner in
+        named.iter().filter(|owner| state.store_of(owner).is_none()).chain(plan.nodes.keys()).collect::<BTreeSet<_>>()
+    {
         for volume in state.volumes.attached(owner).filter(|volume| !plan.writes(owner, &volume.key)) {
             let stays = plan.nodes.get(owner).is_none_or(|node| volume.exists_on(node));
             let list = if stays { &mut unchanged } else { &mut emptied };
@@ -186,6 +189,28 @@ pub(super) fn failed_backups(state: &State) -> Vec<Condition> {
         }
     }
     conditions
+}
+
+/// Returns the reason why the newest snapshot of a volume cannot be restored now.
+fn unavailability(state: &State, record: &BackupRecord) -> Option<String> {
+    let (repository, _) = record.latest()?;
+    if let Some(node) = target_node(&repository.target).filter(|node| !state.is_available(node)) {
+        return Some(format!("it is on {node}, which is unavailable"));
+    }
+    let fault = repository.missing.then_some("missing").or(repository.damaged.then_some("damaged"))?;
+    Some(format!("its repository is {fault}"))
+}
+
+/// Returns the conditions of volumes whose newest backup cannot be restored, unless a failed task already says so.
+pub(super) fn unavailable_backups(state: &State) -> impl Iterator<Item = Condition> {
+    let active =
+        state.backups.records.iter().filter(|(_, record)| record.active.is_some() && record.unresolved.is_empty());
+    active.filter(|_| !state.is_provisional()).filter_map(|(subject, record)| {
+        let message = format!("the newest backup of {subject} cannot be restored: {}", unavailability(state, record)?);
+        let condition =
+            Condition::new(ConditionKind::BackupUnavailable, Ticket, format!("volume/{}", subject.owner), message);
+        Some(condition.hint(format!("`icefield backup create {}` makes another", subject.owner)))
+    })
 }
 
 /// Returns the conditions of volumes whose scheduled backup has not succeeded in time.

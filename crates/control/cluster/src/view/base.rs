@@ -77,6 +77,9 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
         message,
         phase: rollout.is_in_progress().then_some(if is_waiting { RolloutPhase::Waiting } else { rollout.phase }),
         restarted: None,
+        awaits_promotion: rollout.is_in_progress()
+            && rollout.phase == RolloutPhase::Held
+            && view.update.needs_promotion(),
         queued_restarts: Vec::new(),
         paused: rollout.paused.is_some(),
         since: rollout.paused.or(rollout.ended).unwrap_or(rollout.stepped),

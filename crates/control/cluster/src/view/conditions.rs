@@ -4,14 +4,15 @@ use std::cmp::Reverse;
 
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
-    BaseStatus, Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus,
-    ReplicaState, ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_clock_drift,
+    BaseStatus, Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeProblem, NodeProblemKind,
+    NodeState, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status,
+    describe_clock_drift,
 };
 use icefield_pki::Identity;
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_spec::{Millis, ServiceName, Spec, Timestamp};
 
-use super::backups::{failed_backups, overdue_backups};
+use super::backups::{failed_backups, overdue_backups, unavailable_backups};
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::{architecture_mismatch, differences};
@@ -45,9 +46,10 @@ pub(super) fn conditions(
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
+    all.extend(status.nodes.iter().flat_map(|node| reported_problems(state, node)));
     all.extend(of_services);
     all.extend(state.jobs.keys().flat_map(|job| volume_conditions(state, seen, job)));
-    all.extend(network::conditions(state, seen));
+    all.extend(network::conditions(state));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());
     sorted(all)
@@ -90,6 +92,7 @@ pub(super) fn recorded_conditions(
     all.extend(state.spec.iter().flat_map(|spec| super::routes::route_conditions(spec)));
     all.extend(state.disaster_recovery_conditions(now));
     all.extend(failed_backups(state));
+    all.extend(unavailable_backups(state));
     all.extend(status.jobs.iter().filter_map(failed_job));
     all.extend(status.jobs.iter().filter_map(|job| overdue_job(job, now)));
     all
@@ -123,7 +126,10 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
     };
     match kind {
         NodeConditionKind::Unreachable => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
-            .hint(format!("bring it back, or `icefield cluster member remove {name}` if it is gone for good")),
+            .hint(format!(
+                "bring it back, run `icefield install --as-server` for it if its address has changed, or `icefield cluster member \
+                 remove {name}` if it is gone for good"
+            )),
         NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
                 .hint("free some disk space on that machine")
@@ -220,6 +226,20 @@ fn lost(state: &State, node: &NodeStatus) -> Option<Condition> {
         hint += "; `icefield backup restore OWNER` restores volumes on another node";
     }
     Some(new(format!("node {name} is lost")).hint(hint))
+}
+
+/// Returns a condition for each problem that a node's agent reports.
+fn reported_problems<'a>(state: &State, node: &'a NodeStatus) -> impl Iterator<Item = Condition> + use<'a> {
+    let name = &node.name;
+    let is_present = state.is_available(name);
+    // An agent without root, as under `icefield dev`, is not expected to enforce limits.
+    let has_root = state.nodes.get(name).is_some_and(|record| record.routes_for_host());
+    let counts =
+        move |problem: &&NodeProblem| is_present && (has_root || problem.kind != NodeProblemKind::LimitsUnenforced);
+    node.problems.iter().filter(counts).map(move |NodeProblem { kind, detail }| {
+        let (kind, severity) = kind.condition();
+        Condition::new(kind, severity, format!("node/{name}"), format!("node {name}: {detail}"))
+    })
 }
 
 fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {

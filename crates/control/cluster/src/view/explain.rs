@@ -23,7 +23,7 @@ pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanatio
 
 /// Replaces the scheduler's advice to give up a replica's data, if there is a better way. It knows of neither moves nor backups.
 pub(super) fn advise_on_pin(state: &State, replica: &ReplicaId, excluded: &mut [Exclusion]) {
-    let Some(pin) = excluded.iter_mut().find(|one| one.rule.starts_with("pinned to ")) else { return };
+    let Some(pin) = excluded.iter_mut().find(|one| one.kind == icefield_placement::RuleKind::Pin) else { return };
     if let Some(hint) = state.replica_recovery_hint(replica) {
         pin.fix = format!("once another node is available, {hint}");
     } else if state.pinned_to(replica).is_some_and(|node| state.is_available(node)) {

@@ -64,6 +64,7 @@ pub fn unseen_node(name: &Name) -> NodeStatus {
         risk: None,
         clock: None,
         log_sinks: Vec::new(),
+        problems: Vec::new(),
         message: None,
     }
 }
@@ -130,10 +131,8 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
     }
     if let Some(observed) = seen.node(node.name.as_str()) {
         node.applied = Some(observed.generation);
-        node.message = match observed.handing_over {
-            true => Some("agent exited for a handover; waiting for the new agent".into()),
-            false => observed.message.clone().map(Into::into),
-        };
+        node.message = observed.handing_over.then(|| "agent exited for a handover; waiting for the new agent".into());
+        node.problems.clone_from(&observed.problems);
         node.clock = observed.clock.as_deref().cloned();
         node.system = observed.system.clone();
         node.log_sinks.clone_from(&observed.log_sinks);

@@ -1,7 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
+use icefield_api::{
+    ChangeAction, ChangedObject, PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason,
+    UnplacedReplica,
+};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
 use icefield_spec::{ReplicaIndex, ResolvedSpec, Spec, StackName, Timestamp};
 
@@ -41,6 +44,8 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     // If the spec is already applied, the changes that are still to come are in progress anyway: applying it again adds none.
     let mut declared = if same { Vec::new() } else { changes(state.spec.as_deref(), spec) };
     declared.extend(volume_changes(state, &next));
+    // The members of a shrinking store that are not retired yet do not get the new revision.
+    solution.changes.retain(|change| !next.is_shrinking(&change.replica.service));
     let moved = if same { &[] } else { solution.changes.as_slice() };
     // A pending attempt of a job is a condition of its own, and no reason to reject a spec.
     solution
@@ -68,8 +73,8 @@ pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part
         let mut placed = state.placed.placement().service(replica.service.as_str());
         is_own(replica.service.as_str()) || placed.any(|(index, _)| index == replica.index)
     });
-    report.changes.retain(|change| match (change.kind.as_str(), change.name.rsplit_once('/')) {
-        ("replica", Some((service, _))) => change.action == "move" || is_own(service),
+    report.changes.retain(|change| match (change.kind, change.name.rsplit_once('/')) {
+        (ChangedObject::Replica, Some((service, _))) => change.action == ChangeAction::Move || is_own(service),
         _ => true,
     });
     report.placement.retain(|service, _| is_own(service.as_str()));
@@ -81,7 +86,7 @@ pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part
 
 /// Omits the placement of the services whose replicas do not change. That of a whole fleet can take tens of megabytes.
 pub fn omit_unchanged_placement(report: &mut PlanReport) {
-    let replicas = report.changes.iter().filter(|change| change.kind == "replica");
+    let replicas = report.changes.iter().filter(|change| change.kind == ChangedObject::Replica);
     let changed: BTreeSet<&str> = replicas.filter_map(|change| Some(change.name.rsplit_once('/')?.0)).collect();
     report.placement.retain(|service, _| changed.contains(service.as_str()));
 }
@@ -138,12 +143,12 @@ fn reason(exclusion: &Exclusion) -> UnplacedReason {
 
 fn replica_change(moved: &Change) -> PlannedChange {
     let (action, place) = match &moved.kind {
-        ChangeKind::Place { to } => ("place", format!("on {}", to.node)),
-        ChangeKind::Move { from, to } => ("move", format!("{from} → {}", to.node)),
-        ChangeKind::Replace { to } => ("replace", format!("on {}", to.node)),
-        ChangeKind::Remove { from } => ("remove", format!("from {from}")),
+        ChangeKind::Place { to } => (ChangeAction::Place, format!("on {}", to.node)),
+        ChangeKind::Move { from, to } => (ChangeAction::Move, format!("{from} → {}", to.node)),
+        ChangeKind::Replace { to } => (ChangeAction::Replace, format!("on {}", to.node)),
+        ChangeKind::Remove { from } => (ChangeAction::Remove, format!("from {from}")),
     };
-    change("replica", &moved.replica, action, format!("{place}: {}", moved.reason))
+    change(ChangedObject::Replica, &moved.replica, action, format!("{place}: {}", moved.reason))
 }
 
 #[cfg(test)]
@@ -159,7 +164,11 @@ mod tests {
     fn lines(report: &PlanReport) -> String {
         let line = |change: &PlannedChange| {
             let PlannedChange { kind, name, action, reason, .. } = change;
-            if kind == "replica" { format!("{action} {name}") } else { format!("{action} {kind} {name}: {reason}") }
+            if *kind == ChangedObject::Replica {
+                format!("{action} {name}")
+            } else {
+                format!("{action} {kind} {name}: {reason}")
+            }
         };
         report.changes.iter().map(line).collect::<Vec<_>>().join("\n")
     }

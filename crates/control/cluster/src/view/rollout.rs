@@ -54,6 +54,9 @@ pub(super) fn status_of(
         message,
         phase: rollout.is_in_progress().then_some(rollout.phase),
         paused: rollout.paused.is_some(),
+        awaits_promotion: rollout.is_in_progress()
+            && rollout.phase == icefield_api::RolloutPhase::Held
+            && service.is_some_and(|service| service.update.needs_promotion()),
         restarted: rollout.restart.map(|_| restarted(state, seen, name, record)),
         since: rollout.paused.or(rollout.ended).unwrap_or(rollout.stepped),
         started: rollout.started,

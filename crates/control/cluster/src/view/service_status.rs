@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{ReplicaReport, ReplicaState, ReplicaStatus, ServiceStatus};
-use icefield_placement::{Assignment, ReplicaId};
+use icefield_placement::{Assignment, ReplicaId, RuleKind};
 use icefield_spec::{Autoscale, Name, ReplicaIndex, ServiceName};
 
 use super::rollout::status_of;
@@ -196,8 +196,10 @@ fn unplaced_row(
     let reasons = unschedulable_reason(seen, replica).into_iter().chain(state.waits_for_group(replica));
     let unschedulable = reasons.reduce(|rules, group| format!("{rules}; {group}"));
     let service = state.spec.as_deref().and_then(|spec| spec.services.get(&replica.service));
+    let lacks_driver =
+        seen.unplaced(replica).is_some_and(|reasons| reasons.iter().any(|one| one.kind == RuleKind::Driver));
     let unschedulable = unschedulable.map(|reason| {
-        match reason.contains("driver ") && service.is_some_and(|service| awaits_driver(state, &service.unit)) {
+        match lacks_driver && service.is_some_and(|service| awaits_driver(state, &service.unit)) {
             true => "waiting for a new system that has its driver".to_owned(),
             false => reason,
         }
@@ -223,7 +225,7 @@ pub(super) fn unschedulable_reason(seen: &Observations, replica: &ReplicaId) -> 
     let rules = rules.collect::<Vec<_>>().join(", ");
     // The rule that excludes most nodes is most likely the one worth changing. Giving up a volume's data is suggested last.
     let helping = reasons.iter().rev().filter(|reason| !reason.fix.is_empty());
-    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("pinned to "), reason.nodes)) {
+    Some(match helping.max_by_key(|reason| (reason.kind != RuleKind::Pin, reason.nodes)) {
         Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
         None => format!("fits on no node: {rules}"),
     })

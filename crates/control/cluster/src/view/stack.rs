@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::PlannedChange;
+use icefield_api::{ChangeAction, ChangedObject, PlannedChange};
 use icefield_spec::{ServiceRoute, Spec, StackName};
 use serde::Serialize;
 
@@ -13,47 +13,49 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
     let empty = Spec::empty(after.cluster.clone());
     let mut changes = Vec::new();
     match before {
-        None => changes.push(change("cluster", &after.cluster, "create", "new cluster".into())),
+        None => {
+            changes.push(change(ChangedObject::Cluster, &after.cluster, ChangeAction::Create, "new cluster".into()))
+        }
         Some(before) if before.cluster != after.cluster => {
             let reason = format!("name {} → {}", before.cluster, after.cluster);
-            changes.push(change("cluster", &after.cluster, "update", reason));
+            changes.push(change(ChangedObject::Cluster, &after.cluster, ChangeAction::Update, reason));
         }
         Some(_) => {}
     }
     let before = before.unwrap_or(&empty);
     if before.lease != after.lease {
         let lease = |spec: &Spec| BTreeMap::from([("lease", spec.lease.unwrap_or(Spec::MIN_LEASE))]);
-        changes.push(update("cluster", &after.cluster, &lease(before), &lease(after)));
+        changes.push(update(ChangedObject::Cluster, &after.cluster, &lease(before), &lease(after)));
     }
     if before.backup != after.backup {
         let backup = |spec: &Spec| BTreeMap::from_iter(spec.backup.clone().map(|policy| ("backup", policy)));
-        changes.push(update("cluster", &after.cluster, &backup(before), &backup(after)));
+        changes.push(update(ChangedObject::Cluster, &after.cluster, &backup(before), &backup(after)));
     }
-    compare(&mut changes, "base", &before.bases, &after.bases, |_| "new base".into());
-    compare(&mut changes, "node", &before.nodes, &after.nodes, created::node);
-    compare(&mut changes, "pool", &before.pools, &after.pools, created::pool);
-    compare(&mut changes, "namespace", &before.namespaces, &after.namespaces, created::quota);
+    compare(&mut changes, ChangedObject::Base, &before.bases, &after.bases, |_| "new base".into());
+    compare(&mut changes, ChangedObject::Node, &before.nodes, &after.nodes, created::node);
+    compare(&mut changes, ChangedObject::Pool, &before.pools, &after.pools, created::pool);
+    compare(&mut changes, ChangedObject::Namespace, &before.namespaces, &after.namespaces, created::quota);
     if before.policy != after.policy {
-        changes.push(update("policy", &after.cluster, &before.policy, &after.policy));
+        changes.push(update(ChangedObject::Policy, &after.cluster, &before.policy, &after.policy));
     }
     if before.network != after.network {
         changes.push(update(
-            "network",
+            ChangedObject::Network,
             &after.cluster,
             &before.network.unwrap_or_default(),
             &after.network.unwrap_or_default(),
         ));
     }
     if before.telemetry() != after.telemetry() {
-        changes.push(update("telemetry", &after.cluster, &before.telemetry(), &after.telemetry()));
+        changes.push(update(ChangedObject::Telemetry, &after.cluster, &before.telemetry(), &after.telemetry()));
     }
     if let (Some(old), Some(new)) = (&before.mesh, &after.mesh)
         && old != new
     {
-        changes.push(update("mesh", &after.cluster, old, new));
+        changes.push(update(ChangedObject::Mesh, &after.cluster, old, new));
     }
     if before.push_policy() != after.push_policy() {
-        changes.push(update("push", &after.cluster, &before.push_policy(), &after.push_policy()));
+        changes.push(update(ChangedObject::Push, &after.cluster, &before.push_policy(), &after.push_policy()));
     }
     let known = before.workloads();
     for name in after.workloads().into_iter().filter(|name| known.contains(name)) {
@@ -61,13 +63,15 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
         let new = after.declared_by.get(name);
         if old != new {
             let reason = format!("from {} to {}", StackName::describe(old), StackName::describe(new));
-            changes.push(change("owner of", name, "update", reason));
+            changes.push(change(ChangedObject::Owner, name, ChangeAction::Update, reason));
         }
     }
-    compare(&mut changes, "service", &before.services, &after.services, created::service);
-    compare(&mut changes, "job", &before.jobs, &after.jobs, created::job);
-    compare(&mut changes, "log sink", &before.log_sinks, &after.log_sinks, created::log_sink);
-    compare(&mut changes, "SLOs of", &before.stack_objectives, &after.stack_objectives, |_| "set by the fleet".into());
+    compare(&mut changes, ChangedObject::Service, &before.services, &after.services, created::service);
+    compare(&mut changes, ChangedObject::Job, &before.jobs, &after.jobs, created::job);
+    compare(&mut changes, ChangedObject::LogSink, &before.log_sinks, &after.log_sinks, created::log_sink);
+    compare(&mut changes, ChangedObject::Slos, &before.stack_objectives, &after.stack_objectives, |_| {
+        "set by the fleet".into()
+    });
     compare_routes(&mut changes, before, after);
     changes
 }
@@ -76,37 +80,48 @@ pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange>
 fn compare_routes(changes: &mut Vec<PlannedChange>, before: &Spec, after: &Spec) {
     let [old, new]: [BTreeSet<&ServiceRoute>; 2] =
         [before, after].map(|spec| spec.ingress.routes.iter().filter(|route| route.rejection.is_none()).collect());
-    for (action, routes) in [("delete", old.difference(&new)), ("create", new.difference(&old))] {
+    for (action, routes) in [(ChangeAction::Delete, old.difference(&new)), (ChangeAction::Create, new.difference(&old))]
+    {
         for ServiceRoute { service, host, path, .. } in routes {
-            changes.push(change("route", &format!("{host}{path}"), action, format!("of {service}")));
+            changes.push(change(ChangedObject::Route, &format!("{host}{path}"), action, format!("of {service}")));
         }
     }
 }
 
-pub(super) fn change(kind: &str, name: &dyn std::fmt::Display, action: &str, reason: String) -> PlannedChange {
-    PlannedChange { kind: kind.into(), name: name.to_string(), action: action.into(), reason, fields: Vec::new() }
+pub(super) fn change(
+    kind: ChangedObject,
+    name: &dyn std::fmt::Display,
+    action: ChangeAction,
+    reason: String,
+) -> PlannedChange {
+    PlannedChange { kind, name: name.to_string(), action, reason, fields: Vec::new() }
 }
 
-fn update(kind: &str, name: &dyn std::fmt::Display, old: &impl Serialize, new: &impl Serialize) -> PlannedChange {
+fn update(
+    kind: ChangedObject,
+    name: &dyn std::fmt::Display,
+    old: &impl Serialize,
+    new: &impl Serialize,
+) -> PlannedChange {
     let fields = fields(old, new);
     let reason = fields.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    PlannedChange { fields, ..change(kind, name, "update", reason) }
+    PlannedChange { fields, ..change(kind, name, ChangeAction::Update, reason) }
 }
 
 fn compare<K: Ord + std::fmt::Display, T: PartialEq + Serialize>(
     changes: &mut Vec<PlannedChange>,
-    kind: &str,
+    kind: ChangedObject,
     before: &BTreeMap<K, T>,
     after: &BTreeMap<K, T>,
     created: impl Fn(&T) -> String,
 ) {
     for (name, new) in after {
         match before.get(name) {
-            None => changes.push(change(kind, name, "create", created(new))),
+            None => changes.push(change(kind, name, ChangeAction::Create, created(new))),
             Some(old) if old != new => changes.push(update(kind, name, old, new)),
             Some(_) => {}
         }
     }
     let gone = before.keys().filter(|name| !after.contains_key(*name));
-    changes.extend(gone.map(|name| change(kind, name, "delete", "no longer declared".into())));
+    changes.extend(gone.map(|name| change(kind, name, ChangeAction::Delete, "no longer declared".into())));
 }

@@ -53,6 +53,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         revision: state.history.back().map(|entry| entry.revision),
         servers: group.servers,
         conditions: Vec::new(),
+        silences: state.silences_at(seen.last_tick()).cloned().collect(),
         rebalance: state.rebalance.as_ref().map(Rebalance::status),
         reservations: state.reservations.held().cloned().collect(),
         hold: hold(seen),

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{PlannedChange, VolumeOwner};
+use icefield_api::{ChangeAction, ChangedObject, PlannedChange, VolumeOwner};
 use icefield_plan::VolumeId;
 use icefield_spec::{Name, Unit};
 
@@ -20,24 +20,29 @@ pub(super) fn volume_changes(before: &State, after: &State) -> Vec<PlannedChange
         let (action, reason) = if let Some(reason) = record.orphan_reason()
             && old.is_attached()
         {
-            ("orphan", format!("its volume {key:?} stays on {node}: {reason}"))
+            (ChangeAction::Orphan, format!("its volume {key:?} stays on {node}: {reason}"))
         } else if !record.is_attached() {
             continue;
         } else if *former != owner {
-            ("take-over", format!("takes over the volume {key:?} of {former} on {node}"))
+            (ChangeAction::TakeOver, format!("takes over the volume {key:?} of {former} on {node}"))
         } else if !old.is_attached() {
-            ("attach", format!("its volume {key:?} is still on {node}"))
+            (ChangeAction::Attach, format!("its volume {key:?} is still on {node}"))
         } else if declares(before, owner, key) && !declares(after, owner, key) {
             // It is orphaned only when the rollout has finished.
-            ("orphan", format!("its volume {key:?} stays on {node}: detached"))
+            (ChangeAction::Orphan, format!("its volume {key:?} stays on {node}: detached"))
         } else if let Some(name) = &record.name
             && record.name != old.name
         {
-            ("name", format!("its volume {key:?} stays on {node}, and is called {name} from now on"))
+            (ChangeAction::Name, format!("its volume {key:?} stays on {node}, and is called {name} from now on"))
         } else {
             continue;
         };
-        changes.push(change("volume", owner, action, reason));
+        changes.push(change(ChangedObject::Volume, owner, action, reason));
+    }
+    // The leader decides only later which members leave.
+    for name in after.services.keys().filter(|name| after.is_shrinking(name) && !before.is_shrinking(name)) {
+        let reason = "replicas leave one at a time, and an active one stays; their volumes remain as orphans";
+        changes.push(change(ChangedObject::Volume, name, ChangeAction::Orphan, reason.into()));
     }
     changes
 }

@@ -42,6 +42,31 @@ pub(crate) fn backups(world: &World, of: &str) -> Backups {
     view::backups(&world.state, Some(&world.seen), Some(&owner(of)))
 }
 
+#[test]
+fn a_requested_backup_deletes_no_snapshot() {
+    let mut world = World::settled(&one_database(2, to_directory("/a")));
+    let keeps_all = |world: &mut World| {
+        let tasks =
+            |world: &World| world.state.node_config(&world.node_of("db/0").unwrap()).unwrap().config.backups.tasks;
+        world.until(700_000, |world| !tasks(world).is_empty());
+        let action = tasks(world).pop_first().unwrap().1.action;
+        world.until(10_000, |world| tasks(world).is_empty());
+        matches!(action, icefield_plan::BackupAction::Backup { keep: None, .. })
+    };
+    assert!(!keeps_all(&mut world), "the first scheduled one");
+    request(&mut world, "db/0", BackupKind::Backup);
+    assert!(keeps_all(&mut world));
+}
+
+#[test]
+fn a_backup_on_a_lost_node_is_not_good() {
+    let mut world = World::settled(&one_database(2, BackupPolicy::default()));
+    back_up(&mut world, "db/0").unwrap();
+    let other = world.agents.keys().find(|node| world.node_of("db/0").as_ref() != Some(*node)).unwrap().clone();
+    lose(&mut world, &other);
+    assert_condition(&world, &format!("cannot be restored: it is on {other}"));
+}
+
 /// Backs up the volumes of an owner, and returns the first one's snapshot.
 pub(crate) fn back_up(world: &mut World, of: &str) -> Result<SnapshotId, BackupCause> {
     assert!(matches!(request(world, of, BackupKind::Backup), Applied::Done(_)));

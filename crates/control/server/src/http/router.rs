@@ -15,7 +15,8 @@ use super::handler::{Route, route};
 use super::handlers::{
     autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
     metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, routes, scale, secrets, series,
-    servers, services, sessions, specs, stack_rollback, stacks, trust, usage, volume_backups, volume_moves, volumes,
+    servers, services, sessions, silences, specs, stack_rollback, stacks, trust, usage, volume_backups, volume_moves,
+    volumes,
 };
 use super::peer::rpc;
 
@@ -78,6 +79,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ReleaseVolumes, volumes::release),
         route(UseVolumes, volumes::choose),
         route(DetachVolume, volumes::detach),
+        route(SetSilence, silences::set),
         route(ResumeVolumes, volumes::resume),
         route(RemoveVolumes, volumes::remove),
         route(PreviewVolumeMove, volume_moves::preview),

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use icefield_api::{PlanReport, ReplicaState, RolloutState, ServiceStatus, TraceParent};
+use icefield_api::{ChangedObject, PlanReport, ReplicaState, RolloutState, ServiceStatus, TraceParent};
 use icefield_cluster::{State, view};
 use icefield_metrics::otlp::{FinishedSpan, encode_spans};
 use icefield_placement::ReplicaId;
@@ -50,8 +50,11 @@ impl Traces {
         started_at: Timestamp,
     ) -> Option<Arc<Trace>> {
         let collector = spec.telemetry.as_ref()?.export.clone()?;
-        let changed =
-            plan.changes.iter().filter(|change| change.kind == "service").filter_map(|change| change.name.parse().ok());
+        let changed = plan
+            .changes
+            .iter()
+            .filter(|change| change.kind == ChangedObject::Service)
+            .filter_map(|change| change.name.parse().ok());
         let services: BTreeSet<ServiceName> = changed.filter(|name| spec.services.contains_key(name)).collect();
         let before = services.iter().flat_map(|name| {
             state

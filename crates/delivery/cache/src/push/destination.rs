@@ -44,6 +44,9 @@ impl Destination {
                 match self.send(&name, Method::HEAD, |request| request).await? {
                     (status, _) if status.is_success() => Ok(true),
                     (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(false),
+                    (status @ StatusCode::UNAUTHORIZED, _) => {
+                        Err(PushError::Unauthorized { path: name, status: status.to_string() })
+                    }
                     (status, _) => {
                         Err(PushError::Rejected { path: name, problem: format!("unexpected status {status}") })
                     }
@@ -108,7 +111,11 @@ impl Destination {
         if status.is_success() {
             return Ok(());
         }
-        Err(PushError::Rejected { path: name.to_owned(), problem: format!("{status}: {}", reply.trim()) })
+        let (path, problem) = (name.to_owned(), format!("{status}: {}", reply.trim()));
+        Err(match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => PushError::Unauthorized { path, status: problem },
+            _ => PushError::Rejected { path, problem },
+        })
     }
 
     async fn send(

@@ -59,6 +59,14 @@ pub enum PushError {
         #[source]
         source: std::io::Error,
     },
+    /// The cache does not accept the token.
+    #[error("the cache rejected {path}: {status}")]
+    Unauthorized {
+        /// The rejected file.
+        path: String,
+        /// The status of the response, with its text.
+        status: String,
+    },
     /// The cache rejects a file.
     #[error("the cache rejected {path}: {problem}")]
     Rejected {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::operations::GetReleases;
-use icefield_api::{ApplyRequest, CommitId, Stack};
+use icefield_api::{ApplyRequest, ChangeAction, ChangedObject, CommitId, Stack};
 use icefield_build::packages::send_from;
 use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
@@ -166,7 +166,10 @@ impl Pipeline<'_> {
         if let Some(warning) = restart_warning(&request.spec) {
             (self.notify)(&format!("! {warning}"));
         }
-        let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
+        let leaves_data = plan
+            .changes
+            .iter()
+            .any(|change| change.kind == ChangedObject::Volume && change.action == ChangeAction::Orphan);
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
         let danger = if options.confirm { None } else { confirmation_reason(name, ends, leaves_data) };
         match (danger, options.dry_run) {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use icefield_api::{
-    ApplyRequest, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, RouteStatus, Stack,
-    StateVersion, Status,
+    ApplyRequest, ChangedObject, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus,
+    RouteStatus, Stack, StateVersion, Status,
 };
 use icefield_client::LogRequest;
 use icefield_cluster::state::packages_of;
@@ -110,7 +110,8 @@ impl Pipeline<'_> {
         mut revision: Revision,
         waiting: WaitOptions,
     ) -> Result<Option<CommandError>, CommandError> {
-        let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
+        let changes =
+            plan.changes.iter().filter(|change| matches!(change.kind, ChangedObject::Service | ChangedObject::Job));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
         let scope = RolloutScope { part: request.stack_name(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
@@ -143,7 +144,7 @@ impl Pipeline<'_> {
                 }
                 Progress::Failed(reasons) => {
                     return Ok(Some(
-                        shortened(reasons)
+                        shortened(icefield_command::rollout::Failure::lines(reasons))
                             .into_iter()
                             .fold(CommandError::new("the rollout failed").code(FAILED), CommandError::cause),
                     ));

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::operations::{GetReleases, StepSync};
 use icefield_api::{
-    ApplyRequest, CommitId, GitopsSource, PlanReport, Release, ScaleRequest, Stack, StateVersion, SyncOutcome,
-    SyncReport, SyncStep,
+    ApplyRequest, ChangedObject, CommitId, GitopsSource, PlanReport, Release, ScaleRequest, Stack, StateVersion,
+    SyncOutcome, SyncReport, SyncStep,
 };
 use icefield_command::CommandError;
 use icefield_command::environment::now;
@@ -280,7 +280,7 @@ fn describe(change: &Edit) -> String {
 
 /// Returns a line for each difference between the cluster and a commit. Changes introduced by a new commit are not drift.
 fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
-    let changes = plan.changes.iter().filter(|change| change.kind != "replica" && !is_new);
+    let changes = plan.changes.iter().filter(|change| change.kind != ChangedObject::Replica && !is_new);
     let changes = changes.map(|change| {
         format!("{} {} differs; the branch would {} it: {}", change.kind, change.name, change.action, change.reason)
     });

@@ -33,9 +33,6 @@ pub struct Heartbeat {
     /// The node's connection to the cluster network.
     #[serde(default, skip_serializing_if = "NodeLink::is_default")]
     pub link: NodeLink,
-    /// The reason why the cluster network does not work on the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub network_error: Option<Line>,
     /// The floating IPs of the node's gateways.
     #[serde(
         default,
@@ -66,9 +63,13 @@ pub struct Heartbeat {
     /// The services whose endpoints the node's replicas use, each with the revision of the endpoints that the agent knows, if any.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub endpoints: BTreeMap<ServiceName, Option<Revision>>,
-    /// A message about the node itself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<Line>,
+    /// The problems of the node itself.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_PROBLEMS }>"
+    )]
+    pub problems: Vec<crate::NodeProblem>,
     /// Recent drift of the replicas' units from the generation, which the agent has corrected.
     #[serde(
         default,
@@ -164,6 +165,8 @@ impl Heartbeat {
     pub const MAX_REPLICAS: usize = 10_000;
     /// The maximum number of entries of drift that are kept.
     pub const MAX_DRIFT: usize = 50;
+    /// The maximum number of problems that are kept.
+    pub const MAX_PROBLEMS: usize = 16;
     /// The maximum number of foreign ports that are kept.
     pub const MAX_FOREIGN_PORTS: usize = 256;
     /// The maximum number of entries of [`Self::killed`].
@@ -188,7 +191,6 @@ impl Heartbeat {
             api: None,
             cache: None,
             link: NodeLink::default(),
-            network_error: None,
             floating_ips: Vec::new(),
             capacity,
             drivers: Vec::new(),
@@ -197,7 +199,7 @@ impl Heartbeat {
             replicas: Vec::new(),
             preparing: Vec::new(),
             endpoints: BTreeMap::new(),
-            message: None,
+            problems: Vec::new(),
             drift: Vec::new(),
             system: None,
             disk: None,

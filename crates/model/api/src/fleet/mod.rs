@@ -12,6 +12,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod node_condition;
 pub(crate) mod node_info;
+pub(crate) mod node_problem;
 pub(crate) mod past_generation;
 pub(crate) mod reachability;
 pub(crate) mod relay;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::{Millis, Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +52,18 @@ pub enum ConditionKind {
     NodeUnreachable,
     /// A machine's disk is nearly full.
     DiskPressure,
+    /// A node's disk is mostly full, or grows so fast that it soon will be.
+    DiskFilling,
+    /// A node does not apply its newest config.
+    ConfigRejected,
+    /// A node cannot close the ports of its replicas on its public address.
+    FirewallFailed,
+    /// The mesh does not work on a node, or can be bypassed there.
+    MeshFailing,
+    /// A node cannot enforce the CPU or memory limits of its replicas.
+    LimitsUnenforced,
+    /// A node's machine or agent is set up in a way that keeps a feature from working.
+    NodeMisconfigured,
     /// A node cannot start a kind of container or virtual machine that it has the programs for.
     DriverFailed,
     /// A node has another CPU architecture than it is declared with.
@@ -74,6 +86,8 @@ pub enum ConditionKind {
     BackupFailed,
     /// A scheduled backup has not succeeded in time.
     BackupOverdue,
+    /// The newest backup cannot be restored.
+    BackupUnavailable,
     /// The last test restore has failed.
     BackupVerifyFailed,
     /// The last restore has failed.
@@ -135,6 +149,11 @@ impl Condition {
         (self.kind, self.subject.clone())
     }
 
+    /// Returns true if its subject is `parts`, or begins with these parts.
+    pub fn is_within(&self, parts: &str) -> bool {
+        self.subject.strip_prefix(parts).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+
     /// Returns true if it is about the object `name` of a type such as `node`.
     pub fn is_about(&self, object: &str, name: &str) -> bool {
         self.subject.split_once('/') == Some((object, name))
@@ -156,7 +175,7 @@ impl fmt::Display for ConditionKind {
     }
 }
 
-/// The notification sent to an alert receiver when conditions start firing, change severity, or resolve.
+/// The notification sent to an alert receiver when conditions start firing, change, or resolve.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
     /// The version of the message's format.
@@ -165,10 +184,54 @@ pub struct Alert {
     pub at: Timestamp,
     /// The name of the cluster that sent the alert.
     pub cluster: Name,
-    /// The conditions that have begun, or changed their severity, since this receiver's last notification.
+    /// The conditions that have begun, or changed their severity or cause, since this receiver's last notification.
     pub firing: Vec<Condition>,
     /// The conditions that have resolved since then.
     pub resolved: Vec<Condition>,
     /// A human-readable summary, one line per condition.
     pub text: String,
+}
+
+/// A time during which no new alerts are sent about some subjects.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Silence {
+    /// A [`Condition::subject`], or its first parts such as `service/shop`; absent for all subjects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The end, in Unix milliseconds.
+    pub until: Timestamp,
+}
+
+/// Starts, extends or ends the [`Silence`] of a subject.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SilenceRequest {
+    /// The [`Silence::subject`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The time from now until the end; zero ends it.
+    pub duration: Millis,
+}
+
+impl Silence {
+    /// Returns true if it holds back the alert about `condition`.
+    pub fn covers(&self, condition: &Condition) -> bool {
+        self.subject.as_ref().is_none_or(|subject| condition.is_within(subject))
+    }
+}
+
+impl SilenceRequest {
+    /// Returns the reason why the request is invalid.
+    pub fn problem(&self) -> Option<&'static str> {
+        const OBJECTS: [&str; 8] = ["cluster", "server", "node", "service", "job", "volume", "objective", "base"];
+        let is_subject = |subject: &String| {
+            let is_word =
+                subject.len() <= 256 && subject.bytes().all(|byte| byte.is_ascii_graphic()) && !subject.ends_with('/');
+            is_word && subject.split('/').next().is_some_and(|object| OBJECTS.contains(&object))
+        };
+        if self.duration > Millis::new(24 * 3_600_000) {
+            return Some("a silence lasts at most 24h");
+        }
+        (!self.subject.iter().all(is_subject)).then_some("name a subject like service/db, volume/db or node/one")
+    }
 }

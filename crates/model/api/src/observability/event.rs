@@ -20,6 +20,9 @@ pub struct Event {
     pub subject: String,
     /// A human-readable description.
     pub message: String,
+    /// True if a rollout, a rebalance or a move of volumes has ended without success.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
     /// The user or machine whose request caused the event, as the audit log names it: `user anna`. Absent if the
     /// cluster itself caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -33,6 +33,9 @@ pub struct Status {
     /// The active conditions, most severe first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+    /// The silences that hold back alerts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silences: Vec<crate::Silence>,
     /// The rebalancing in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceStatus>,
@@ -169,6 +172,9 @@ pub struct RolloutStatus {
     /// The number of replicas that are healthy with a new process; absent unless the service is being restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted: Option<u32>,
+    /// True if it continues only after `icefield rollout promote`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_promotion: bool,
     /// The requested restarts of single replicas that have not begun.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queued_restarts: Vec<crate::QueuedRestart>,
@@ -325,7 +331,10 @@ pub struct NodeStatus {
     /// The log sinks that are failing on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_sinks: Vec<LogSinkFailure>,
-    /// The agent's message about the node: `"no cgroup: limits are not enforced"`.
+    /// The problems that its agent reports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<crate::NodeProblem>,
+    /// A remark on its state: `"unreachable: the machine does not respond"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }

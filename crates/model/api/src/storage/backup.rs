@@ -30,6 +30,9 @@ pub struct Backups {
 /// The state of one volume's backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStatus {
+    /// The reason why the newest snapshot cannot be restored now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<String>,
     /// The volume's owner. It has no index in a store, whose replicas share their backups.
     pub owner: VolumeOwner,
     /// The volume's key.

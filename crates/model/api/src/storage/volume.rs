@@ -42,6 +42,9 @@ pub struct VolumeStatus {
     /// The move to another node in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMoveStatus>,
+    /// The commands that let the owner continue if this attached copy is gone for good, the least destructive first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recovery: Vec<String>,
 }
 
 /// A move of volumes to another node.

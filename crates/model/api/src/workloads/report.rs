@@ -39,19 +39,77 @@ impl PlanReport {
 /// One change that an apply would make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
-    /// The kind of the changed object: `cluster`, `base`, `node`, `pool`, `namespace`, `policy`, `service`, `job`,
-    /// `replica` or `volume`.
-    pub kind: String,
+    /// The kind of the changed object.
+    pub kind: ChangedObject,
     /// The object's name; `web/3` for a replica.
     pub name: String,
-    /// The action: `create`, `update` or `delete`; for a replica `place`, `move`, `replace` or `remove`; for a volume
-    /// `leave`, `find`, `take-over` or `name`.
-    pub action: String,
+    /// The action.
+    pub action: ChangeAction,
     /// The reason, or a summary of the change, in one line.
     pub reason: String,
     /// The fields that an `update` changes; at most the first hundred.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldChange>,
+}
+
+/// The kind of object that a plan changes. `owner` is the stack of a service or job, and `slos` are those that the fleet sets for one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the names say it all")]
+pub enum ChangedObject {
+    Cluster,
+    Base,
+    Node,
+    Pool,
+    Namespace,
+    Policy,
+    Network,
+    Telemetry,
+    Mesh,
+    Push,
+    Owner,
+    Service,
+    Job,
+    LogSink,
+    Slos,
+    Route,
+    Replica,
+    Volume,
+}
+
+/// The effect of a plan on an object. `place` to `remove` are for replicas, and those after them for volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the names say it all")]
+pub enum ChangeAction {
+    Create,
+    Update,
+    Delete,
+    Place,
+    Move,
+    Replace,
+    Remove,
+    Orphan,
+    Attach,
+    TakeOver,
+    Name,
+}
+
+impl fmt::Display for ChangedObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Owner => f.write_str("owner of"),
+            Self::LogSink => f.write_str("log sink"),
+            Self::Slos => f.write_str("SLOs of"),
+            _ => self.serialize(f),
+        }
+    }
+}
+
+impl fmt::Display for ChangeAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// One field that changes. In a list, each added or removed entry is a change of its own.

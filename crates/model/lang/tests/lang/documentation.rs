@@ -42,6 +42,10 @@ fn every_example_works() {
             Some("ports") => {
                 works(function.name, &format!("service(\"web\", run = exec([\"true\"]), {})", function.example))
             }
+            Some("store") => {
+                let rest = "replicas = 3, volumes = {\"data\": volume()}";
+                works(function.name, &format!("service(\"db\", run = exec([\"true\"]), {rest}, {})", function.example));
+            }
             Some(_) => {
                 let ports = "ports = {\"http\": dynamic(), \"redis\": dynamic(), \"pg\": dynamic()}";
                 works(
@@ -61,12 +65,12 @@ fn every_parameter_takes_what_it_says_it_takes() {
     // no virtual ports. The others are two ways to say the same.
     let excluded: [&[&str]; 2] = [
         &["daemon", "percent", "manual_promotion", "flake", "headless"],
-        &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs", "virtual_ports"],
+        &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs", "virtual_ports", "store"],
     ];
     for function in docs() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
-                ("pool", "count") => false,
+                ("pool", "count") | ("store", _) => false,
                 ("base", "root" | "unmanaged") | ("gateway", "namespace") | ("pool", "join") => true,
                 _ => excluded.contains(&name),
             };

@@ -80,10 +80,10 @@ impl<'a> Check<'a> {
 
     fn reference(&mut self, at: &str, unit: &Unit, reference: &Reference, discovery: &BTreeSet<String>) {
         let (message, help) = match reference {
-            Reference::Port(port) if !unit.ports.contains_key(port) => (
-                format!("the service has no port {:?}", port.as_str()),
-                self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str)),
-            ),
+            Reference::Port(port) if !unit.ports.contains_key(port) => {
+                self.unknown_port(at, port).help = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
+                return;
+            }
             Reference::Volume(volume) if !unit.volumes.contains_key(volume) => (
                 format!("the service has no volume {:?}", volume.as_str()),
                 self.suggestion(volume.as_str(), unit.volumes.keys().map(Name::as_str)),
@@ -121,7 +121,7 @@ impl<'a> Check<'a> {
             let at = format!("{path}.secret_env.{variable}");
             self.variable_name(&at, variable, unit);
             if variable.starts_with("ICEFIELD_") || given.contains(variable) {
-                self.report(&at, format!("{variable} is reserved by Icefield"));
+                self.invalid_key(&at, format!("{variable} is reserved by Icefield"));
             } else if unit.env.contains_key(variable) {
                 self.report(&at, format!("{variable} is set twice")).help = Some("remove one of the two".into());
             }

@@ -16,7 +16,7 @@ impl Check<'_> {
             && !unit.ports.contains_key(port)
         {
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-            self.report(at, format!("the service has no port {:?}", port.as_str())).help = help;
+            self.unknown_port(at, port).help = help;
         }
         if let Some(port) = unit.udp_ports().find(|port| health.probe.port() == Some(port)) {
             self.report(at, format!("port {:?} is UDP, but the health check needs TCP", port.as_str()));

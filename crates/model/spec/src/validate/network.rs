@@ -39,7 +39,7 @@ impl Check<'_> {
             self.report(&at, "a headless service has no virtual address, and so no virtual ports");
         }
         for port in virtual_ports.values().filter(|port| !service.unit.ports.contains_key(*port)) {
-            self.report(&at, format!("the service has no port {:?}", port.as_str())).help =
+            self.unknown_port(&at, port).help =
                 self.suggestion(port.as_str(), service.unit.ports.keys().map(Name::as_str));
         }
     }

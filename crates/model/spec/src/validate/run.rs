@@ -50,6 +50,18 @@ impl Check<'_> {
         }
     }
 
+    pub(super) fn unknown_port(&mut self, at: impl Into<String>, port: &crate::Name) -> &mut crate::Problem {
+        let problem = self.report(at, format!("the service has no port {:?}", port.as_str()));
+        problem.code = Some(crate::ProblemCode::UnknownPort(port.to_string()));
+        problem
+    }
+
+    pub(super) fn invalid_key(&mut self, at: impl Into<String>, message: String) -> &mut crate::Problem {
+        let problem = self.report(at, message);
+        problem.code = Some(crate::ProblemCode::InvalidKey);
+        problem
+    }
+
     /// Reports references in `text` to variables that no replica has.
     pub(super) fn text(&mut self, at: &str, text: &str, known: &BTreeSet<String>, unit: &Unit) {
         if text.len() > MAX_TEXT_LEN {
@@ -61,11 +73,13 @@ impl Check<'_> {
             Ok(names) => {
                 for name in names.into_iter().filter(|name| !known.contains(*name)) {
                     let help = self.reference_hint(name, known, unit);
-                    self.report(at, InvalidReference::Unknown(name.into()).to_string()).help = help;
+                    let problem = self.report(at, InvalidReference::Unknown(name.into()).to_string());
+                    problem.help = help;
+                    problem.code = Some(crate::ProblemCode::UnknownVariable(name.into()));
                 }
             }
             Err(error) => {
-                self.report(at, error.to_string());
+                self.report(at, error.to_string()).code = Some(crate::ProblemCode::MalformedReference);
             }
         }
     }

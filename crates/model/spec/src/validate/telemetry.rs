@@ -15,7 +15,7 @@ impl Check<'_> {
             let at = format!("{path}.metrics");
             if !service.unit.ports.contains_key(&metrics.port) {
                 let help = self.suggestion(metrics.port.as_str(), service.unit.ports.keys().map(Name::as_str));
-                self.report(&at, format!("the service has no port {:?}", metrics.port.as_str())).help = help;
+                self.unknown_port(&at, &metrics.port).help = help;
             }
             if !metrics.path.starts_with('/') || !is_word(&metrics.path) || metrics.path.contains(['?', '#']) {
                 self.report(

@@ -43,7 +43,7 @@ impl<'a> Check<'a> {
             let at = format!("{path}.env.{variable}");
             self.variable_name(&at, variable, unit);
             if variable.starts_with("ICEFIELD_") || given.contains(variable) {
-                self.report(&at, format!("{variable} is reserved by Icefield"));
+                self.invalid_key(&at, format!("{variable} is reserved by Icefield"));
             }
             self.text(&at, value, &known, unit);
         }
@@ -56,10 +56,10 @@ impl<'a> Check<'a> {
 
     pub(super) fn variable_name(&mut self, at: &str, variable: &str, unit: &Unit) {
         if !is_env_name(variable) {
-            self.report(at, format!("invalid variable name {variable:?}"));
+            self.invalid_key(at, format!("invalid variable name {variable:?}"));
         } else if matches!(unit.run, Run::Nixos(_) | Run::Microvm(_)) && !is_shell_name(variable) {
-            self.report(at, format!("invalid variable name {variable:?}: the guest's systemd would ignore it")).help =
-                Some("use letters, digits and '_'".into());
+            self.invalid_key(at, format!("invalid variable name {variable:?}: the guest's systemd would ignore it"))
+                .help = Some("use letters, digits and '_'".into());
         }
     }
 
@@ -102,7 +102,7 @@ impl<'a> Check<'a> {
         }
         for port in unit.public.iter().filter(|port| !unit.ports.contains_key(*port)) {
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(|name| name.as_str()));
-            self.report(format!("{path}.public"), format!("the service has no port {:?}", port.as_str())).help = help;
+            self.unknown_port(format!("{path}.public"), port).help = help;
         }
         if let Some(health) = &unit.health {
             self.health(&format!("{path}.health"), unit, health);

@@ -82,6 +82,14 @@ pub enum Wait {
 }
 
 impl Update {
+    /// True if a rollout stops after its first replicas until a user promotes it.
+    pub const fn needs_promotion(&self) -> bool {
+        matches!(
+            self.kind,
+            Strategy::Canary { wait: Wait::Promotion, .. } | Strategy::BlueGreen { wait: Wait::Promotion, .. }
+        )
+    }
+
     /// Returns the default progress deadline: one minute, or more if a replica of `unit` may need longer to replace another and become
     /// ready.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {

@@ -63,7 +63,7 @@ fn tcp_ports(node_config: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica)
 }
 
 /// True for a node with a loopback address, which shares its machine and its firewall with other nodes.
-fn shares_machine(address: &str) -> bool {
+pub(crate) fn shares_machine(address: &str) -> bool {
     address.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 

@@ -44,6 +44,7 @@ use self::floating_ips::FloatingIps;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{OomChecks, watch_memory};
 use self::mesh::NodeMesh;
+pub(crate) use self::mesh::shares_machine;
 use self::network::NetworkHandle;
 use self::renderer::{RenderedFiles, Renderer};
 use self::requirements::Requirements;

@@ -42,7 +42,7 @@ impl NetworkHandle {
     }
 
     pub(super) fn error(&self) -> Option<&String> {
-        self.status.error.as_ref().or(self.status.peer_error.as_ref())
+        self.status.error.as_ref().or(self.status.peer_error.as_ref()).or(self.status.path_error.as_ref())
     }
 
     /// True if the applied rules identify a service by the UIDs that its next process will have.

@@ -1,6 +1,6 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
-use icefield_api::{Line, ReplicaState};
+use icefield_api::{Line, NodeProblem, NodeProblemKind, ReplicaState};
 
 use super::AgentLoop;
 use super::server_link::ServerLink;
@@ -43,13 +43,12 @@ impl AgentLoop {
         link.publish(Report {
             info: self.driver_results.info.clone(),
             link: self.network.link.clone(),
-            network_error: self.network.error().cloned().map(Line::from),
             floating_ips: self.floating_ips.reports.clone(),
             generation: self.generation.number(),
             replicas,
             preparing: self.requirements.preparing.clone(),
             endpoints: self.requirements.endpoints.revisions().clone(),
-            message: (!problems.is_empty()).then(|| problems.join("; ").into()),
+            problems,
             drift: self.drift.findings().into_iter().map(Line::from).collect(),
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
@@ -88,19 +87,22 @@ impl AgentLoop {
         }
     }
 
-    /// Returns the node-level errors and warnings.
-    fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        problems.extend(self.generation.problem().map(str::to_owned));
-        problems.extend(self.launcher.groups.missing().map(str::to_owned));
-        problems.extend(self.launcher.systemd.as_ref().err().map(ToString::to_string));
-        problems.extend(self.launcher.accounts.access_error().map(ToString::to_string));
-        problems.extend(self.activation_disabled_warning());
-        problems.extend(self.mesh_problem());
-        problems.extend(self.firewall.as_ref().and_then(|firewall| firewall.state.error()));
-        problems.extend(self.resolv_conf_problem.clone());
-        problems.extend(self.requirements.closures.peer_problems());
-        problems
+    fn problems(&self) -> Vec<NodeProblem> {
+        let found = [
+            (NodeProblemKind::ConfigRejected, self.generation.problem().map(str::to_owned)),
+            (NodeProblemKind::LimitsUnenforced, self.launcher.groups.missing().map(str::to_owned)),
+            (NodeProblemKind::SystemdUnavailable, self.launcher.systemd.as_ref().err().map(ToString::to_string)),
+            (NodeProblemKind::DirectoryInaccessible, self.launcher.accounts.access_error().map(ToString::to_string)),
+            (NodeProblemKind::ActivationDisabled, self.activation_disabled_warning()),
+            (NodeProblemKind::MeshFailing, self.mesh_problem()),
+            (NodeProblemKind::FirewallFailed, self.firewall.as_ref().and_then(|firewall| firewall.state.error())),
+            (NodeProblemKind::ResolverUnconfigured, self.resolv_conf_problem.clone()),
+            (
+                NodeProblemKind::NetworkUnavailable,
+                self.network.error().map(|error| format!("the cluster network is failing: {error}")),
+            ),
+        ];
+        found.into_iter().filter_map(|(kind, detail)| Some(NodeProblem::new(kind, detail?))).collect()
     }
 
     /// Returns a warning if the node config names a system but activation is disabled.

@@ -94,7 +94,7 @@ pub(super) async fn back_up(
     capture: PendingCapture,
     volume: VolumeId,
     initialize: bool,
-    keep: &Retention,
+    keep: Option<&Retention>,
 ) -> Result<Vec<BackupSnapshot>, BackupFailure> {
     let initialized = async { if initialize { repository.init().await.map_err(Into::into) } else { Ok(()) } };
     let (capture, ()) = tokio::try_join!(capture.wait(run), initialized)?;
@@ -102,7 +102,9 @@ pub(super) async fn back_up(
     drop(capture);
 
     let mut snapshots = list(&repository.snapshots().await?);
-    if snapshots.iter().filter(|snapshot| snapshot.volume == volume).count() > keep.last.max(1) as usize {
+    if let Some(keep) = keep
+        && snapshots.iter().filter(|snapshot| snapshot.volume == volume).count() > keep.last.max(1) as usize
+    {
         repository.apply_retention(&volume.to_string(), keep).await.map_err(|mut error| {
             error.detail = format!("snapshot {id:.8} is saved, but old ones cannot be deleted: {}", error.detail);
             error

@@ -154,7 +154,7 @@ impl TaskRun {
         match &self.task.action {
             BackupAction::Backup { volume, initialize, keep, .. } => {
                 let capture = capture.expect("`PendingCapture::for_tasks` covers every backup");
-                back_up(self, repository, capture, *volume, *initialize, keep).await
+                back_up(self, repository, capture, *volume, *initialize, keep.as_ref()).await
             }
             BackupAction::Verify => verify(self, repository).await,
             BackupAction::List => Ok(list(&repository.snapshots().await?)),

@@ -19,8 +19,6 @@ pub(crate) struct Closures {
     present: BTreeSet<StorePath>,
     /// The last error for each closure that could not be fetched.
     failures: BTreeMap<StorePath, FetchError>,
-    /// Reports of invalid data that other nodes sent during the last fetch.
-    peer_problems: Vec<String>,
 }
 
 /// The kinds of released data that still need garbage collection.
@@ -46,8 +44,7 @@ impl Closures {
     pub(crate) fn new(directory: PathBuf, packages: UnpackedPackages) -> Self {
         let present = BTreeSet::new();
         let failures = BTreeMap::new();
-        let peer_problems = Vec::new();
-        Self { directory, packages, present, failures, peer_problems }
+        Self { directory, packages, present, failures }
     }
 
     /// Returns the closures of `desired` that are not in the store yet.
@@ -77,14 +74,11 @@ impl Closures {
         self.failures.values().map(ToString::to_string)
     }
 
-    /// Returns messages about other nodes that sent invalid data. These matter even if all closures are there.
-    pub(crate) fn peer_problems(&self) -> impl Iterator<Item = String> {
-        self.peer_problems.iter().map(|problem| format!("skipped a peer: {problem}"))
-    }
-
     /// Records the result of a fetch.
     pub(crate) fn record(&mut self, FetchedClosure { path, result, peer_problems }: FetchedClosure) {
-        self.peer_problems = peer_problems;
+        for problem in peer_problems {
+            tracing::warn!(%path, "skipped a peer: {problem}");
+        }
         match result {
             Ok(()) => {
                 tracing::info!(%path, "closure is in the store");
@@ -160,7 +154,6 @@ mod tests {
             peer_problems: vec!["n2: bad".into()],
         });
         assert!(closures.blocked_reason(&unit, "x86_64-linux").unwrap().ends_with("cannot be fetched: no such cache"));
-        assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["skipped a peer: n2: bad"]);
         closures.record(FetchedClosure { path: path("web"), result: Ok(()), peer_problems: Vec::new() });
         assert_eq!(closures.blocked_reason(&unit, "x86_64-linux"), None);
         // It was not built for this system. The driver reports that.

@@ -7,6 +7,7 @@
 mod datapath;
 mod link;
 mod names;
+mod probe;
 mod reconciler;
 mod watcher;
 

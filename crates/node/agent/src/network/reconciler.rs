@@ -18,11 +18,11 @@ use icefield_spec::{ClusterNetwork, Name, ServiceName};
 use parking_lot::RwLock;
 use rustix::net::SocketType;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
 use super::link::key_file;
-use super::{NetworkWatcher, NodeDatapath, names};
+use super::{NetworkWatcher, NodeDatapath, names, probe};
 use crate::agent_loop::AgentEvent;
 use crate::discovery::ReadyEndpoints;
 use crate::mesh::MeshTargets;
@@ -59,6 +59,8 @@ pub(crate) struct NetworkStatus {
     pub(crate) error: Option<String>,
     /// The reason why some other nodes cannot be reached.
     pub(crate) peer_error: Option<String>,
+    /// A path on which the probes are lost.
+    pub(crate) path_error: Option<String>,
 }
 
 /// The task that keeps the datapath and the names up to date.
@@ -82,6 +84,8 @@ struct AppliedNetwork {
     names: Option<NameTable>,
     status: NetworkStatus,
     inbound_endpoints: BTreeMap<Name, SocketAddr>,
+    /// The view and the tunnel's MTU in bytes, for the probes.
+    probed: watch::Sender<Option<(Arc<NodeNetwork>, usize)>>,
     /// The peers without a handshake, each with the time since when.
     disconnected: BTreeMap<Name, Instant>,
 }
@@ -111,6 +115,9 @@ impl NetworkReconciler {
         let mut applied = AppliedNetwork { inbound_endpoints, ..AppliedNetwork::default() };
         let mut refresh_at = Instant::now();
         let mut table = TableWatcher::new(icefield_datapath::TABLE);
+        let (path_sender, mut path_errors) = watch::channel(None);
+        let mut probes = JoinSet::new();
+        probes.spawn(probe_paths(applied.probed.subscribe(), path_sender));
         loop {
             let inputs = views.borrow_and_update().clone().zip(self.local.borrow_and_update().clone());
             if let Some((network, local)) = inputs {
@@ -126,6 +133,7 @@ impl NetworkReconciler {
                     stale_targets: BTreeSet::new(),
                 };
                 let before = applied.status.clone();
+                applied.status.path_error.clone_from(&path_errors.borrow_and_update());
                 if applied.config.as_ref() != Some(&config) || refresh_at <= Instant::now() {
                     applied.status.error = self.apply(&config, &mut applied).await.err().map(|error| error.to_string());
                     let is_connecting =
@@ -143,6 +151,7 @@ impl NetworkReconciler {
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 Ok(()) = hosts.changed() => {}
+                Ok(()) = path_errors.changed() => {}
                 Ok(()) = self.local.changed() => {}
                 Ok(()) = self.ready.changed() => {}
                 () = table.missing(), if applied.config.is_some() && !self.datapath.user_mode => refresh_at = Instant::now(),
@@ -174,6 +183,10 @@ impl NetworkReconciler {
             .collect();
         applied.status.users.clone_from(&config.users);
         applied.record_peers(network, &report);
+        // Without root, the agent is outside of the cluster network.
+        if namespace.is_none() {
+            applied.probed.send_replace(Some((Arc::clone(network), report.mtu as usize)));
+        }
         if applied.status.peer_error.is_some() && namespace.is_none() {
             // The port is free while the node has no peers.
             reclaim_agent_address(
@@ -240,6 +253,30 @@ impl AppliedNetwork {
                 )
             });
         self.status.peer_error = report.peer_error.clone().or(broken);
+    }
+}
+
+/// Keeps probing the peers of the applied view, and publishes the path that fails.
+async fn probe_paths(
+    mut applied: watch::Receiver<Option<(Arc<NodeNetwork>, usize)>>,
+    error: watch::Sender<Option<String>>,
+) {
+    let mut paths = probe::Paths::default();
+    loop {
+        tokio::time::sleep(probe::INTERVAL).await;
+        let Some((network, mtu)) = applied.wait_for(Option::is_some).await.map_or(None, |view| view.clone()) else {
+            return;
+        };
+        let round = spawn_blocking(move || {
+            if let Err(error) = paths.probe(&network, mtu) {
+                tracing::warn!(throttled = true, %error, "cannot probe the paths to other nodes");
+            }
+            paths
+        });
+        let Ok(probed) = round.await else { return };
+        paths = probed;
+        let problem = paths.problem(mtu);
+        error.send_if_modified(|before| std::mem::replace(before, problem.clone()) != problem);
     }
 }
 

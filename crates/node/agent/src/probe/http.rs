@@ -231,6 +231,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_failure_keeps_a_reason_in_plain_text() {
+        let failure = async |body: &str| {
+            let reply = format!("HTTP/1.1 503 No\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            probe_request(reply.as_bytes()).await.unwrap_err()
+        };
+        assert_eq!(failure("etcd has\nno quorum\n").await, "GET /health returned 503: etcd has no quorum");
+        for useless in ["<!DOCTYPE html>", "\x1b[2J"] {
+            assert_eq!(failure(useless).await, "GET /health returned 503");
+        }
+        assert!(failure(&"long ".repeat(10_000)).await.len() < 300);
+    }
+
+    #[tokio::test]
     async fn a_non_http_response_fails() {
         for junk in [b"" as &[u8], b"HTTP/1.1", b"\xff\x00\x80\n", b"SSH-2.0-OpenSSH\r\n", b"HTTP/1.1 -1 x\r\n"] {
             assert_eq!(probe_request(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");

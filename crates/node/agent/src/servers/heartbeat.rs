@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use icefield_api::{
     AgentUrl, Alive, BackupReport, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line,
-    LogSinkFailure, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy, VolumeInventory, WatchedNode,
+    LogSinkFailure, NodeProblem, NodeProblemKind, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy,
+    VolumeInventory, WatchedNode,
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
-use icefield_runtime::data::DiskMonitor;
+use icefield_runtime::data::{DiskMonitor, DiskState};
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -27,10 +28,9 @@ pub(crate) struct Report {
     pub(crate) replicas: Vec<(Moment, ReplicaReport)>,
     pub(crate) preparing: Vec<ReplicaId>,
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
-    pub(crate) message: Option<Line>,
+    pub(crate) problems: Vec<NodeProblem>,
     pub(crate) info: icefield_api::NodeInfo,
     pub(crate) link: NodeLink,
-    pub(crate) network_error: Option<Line>,
     pub(crate) floating_ips: Vec<icefield_api::FloatingIpReport>,
     pub(crate) drift: Vec<Line>,
     pub(crate) system: Option<SystemReport>,
@@ -247,8 +247,12 @@ impl Heartbeats {
         number: u64,
     ) -> Result<HeartbeatReply, ClientError> {
         let (clock, runaway_ppm) = clock.take();
-        let heartbeat =
-            Heartbeat { clock, runaway_ppm, ..self.heartbeat(&report.borrow_and_update(), disk.full(), number) };
+        let DiskState { full, warning } = disk.state();
+        let mut heartbeat =
+            Heartbeat { clock, runaway_ppm, ..self.heartbeat(&report.borrow_and_update(), full, number) };
+        // The disk of a developer's machine is not the cluster's business.
+        let warning = warning.filter(|_| !crate::agent_loop::shares_machine(self.address.as_str()));
+        heartbeat.problems.extend(warning.map(|warning| NodeProblem::new(NodeProblemKind::DiskFilling, warning)));
         self.servers.client().heartbeat(&self.node, &heartbeat).await
     }
 
@@ -289,7 +293,6 @@ impl Heartbeats {
             api: self.api.clone(),
             cache: self.cache.clone(),
             link: report.link.clone(),
-            network_error: report.network_error.clone(),
             floating_ips: report.floating_ips.clone(),
             capacity: self.capacity,
             drivers: self.drivers.clone(),
@@ -298,7 +301,7 @@ impl Heartbeats {
             replicas: report.replicas.iter().map(since).collect(),
             preparing: report.preparing.clone(),
             endpoints: report.endpoints.clone(),
-            message: report.message.clone(),
+            problems: report.problems.clone(),
             drift: report.drift.clone(),
             system: report.system.clone(),
             foreign_ports: report.foreign_ports.clone(),

@@ -72,8 +72,9 @@ async fn a_corrupt_generation_is_fetched_again() {
     fixture.kill_agent();
     std::fs::write(fixture.data().join("generation.json"), b"{\"number\": 4, ").unwrap();
     fixture.start().await;
-    let complaint =
-        fixture.cluster.heartbeat(|beat| beat.message.as_ref().is_some_and(|text| text.contains("generation.json")));
+    let complaint = fixture
+        .cluster
+        .heartbeat(|beat| beat.problems.iter().any(|problem| problem.detail.contains("generation.json")));
     let report = fixture.report("web/0", |report| report.state == ReplicaState::Healthy);
     let (_, report) = tokio::join!(complaint, report);
     assert_eq!(report.pid, Some(pid), "what runs goes on");

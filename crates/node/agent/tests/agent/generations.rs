@@ -29,8 +29,10 @@ async fn an_older_generation_is_rejected() {
     for restarted in [false, true] {
         fixture.want(3, &[]);
         let expected = "generation 3 rejected: this node has already applied generation 5";
-        let beat =
-            fixture.cluster.heartbeat(|beat| beat.message.as_ref().is_some_and(|text| text.contains(expected))).await;
+        let beat = fixture
+            .cluster
+            .heartbeat(|beat| beat.problems.iter().any(|problem| problem.detail.contains(expected)))
+            .await;
         assert_eq!(beat.generation.get(), 5);
         assert!(runs(pid), "restarted: {restarted}");
         fixture.shut_down(Shutdown::Leave).await;
@@ -39,7 +41,7 @@ async fn an_older_generation_is_rejected() {
     fixture.want(6, &[]);
     fixture.gone("web/0").await;
     let beat = fixture.cluster.heartbeat(|beat| beat.generation.get() == 6).await;
-    assert!(beat.message.is_none_or(|message| !message.contains("rejected")));
+    assert!(beat.problems.iter().all(|problem| problem.kind != icefield_api::NodeProblemKind::ConfigRejected));
     assert!(!runs(pid));
 }
 

@@ -1,15 +1,26 @@
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use icefield_api::FullDisk;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
+use super::disk_trend::DiskTrend;
+
 /// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its node
 /// configs.
 pub struct DiskMonitor {
-    full: watch::Receiver<Option<FullDisk>>,
+    state: watch::Receiver<DiskState>,
     _task: JoinSet<()>,
+}
+
+/// The result of a [`DiskMonitor`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// The disk, if it is nearly full.
+    pub full: Option<FullDisk>,
+    /// A sentence about a disk that is not yet, but is mostly full or fills up fast.
+    pub warning: Option<String>,
 }
 
 /// The free space in bytes below which a disk counts as full. For a small disk, it is a twentieth of the disk's size.
@@ -18,20 +29,20 @@ const LOW_SPACE_BYTES: u64 = 64 << 20;
 impl DiskMonitor {
     /// Starts to poll the free space of the file system with `directory`. It needs a Tokio runtime.
     pub fn start(directory: PathBuf) -> Self {
-        let (sender, full) = watch::channel(None);
+        let (sender, state) = watch::channel(DiskState::default());
         let mut task = JoinSet::new();
         task.spawn(watch(directory, sender));
-        Self { full, _task: task }
+        Self { state, _task: task }
     }
 
-    /// Returns true if the result has changed since the last call of [`Self::full`].
+    /// Returns true if the result has changed since the last call of [`Self::state`].
     pub fn has_changed(&self) -> bool {
-        self.full.has_changed().unwrap_or(false)
+        self.state.has_changed().unwrap_or(false)
     }
 
-    /// Returns a disk usage report if the disk is nearly full.
-    pub fn full(&mut self) -> Option<FullDisk> {
-        self.full.borrow_and_update().clone()
+    /// Returns the result of the last check.
+    pub fn state(&mut self) -> DiskState {
+        self.state.borrow_and_update().clone()
     }
 }
 
@@ -42,15 +53,17 @@ const MAX_WRITE_RATE: u64 = 1 << 30;
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
+async fn watch(directory: PathBuf, state: watch::Sender<DiskState>) {
+    let start = Instant::now();
+    let mut trend = DiskTrend::default();
     loop {
         let path = directory.clone();
-        let was_full = full.borrow().is_some();
+        let was_full = state.borrow().full.is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
         let mut delay = MAX_POLL_INTERVAL;
         match checked {
-            Ok((free, now)) => {
+            Ok((Space { free, size }, now)) => {
                 delay = poll_interval(free);
                 if now.is_some() != was_full {
                     match &now {
@@ -58,7 +71,11 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
                         None => tracing::info!("disk space has recovered"),
                     }
                 }
-                full.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+                let warning = trend.add(start.elapsed(), free, size).filter(|_| now.is_none());
+                let warning =
+                    warning.map(|warning| format!("the disk of {} {warning}; free some space", directory.display()));
+                let now = DiskState { full: now, warning };
+                state.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             }
             Err(error) => tracing::debug!(%error, "cannot read the disk usage"),
         }
@@ -71,10 +88,10 @@ fn poll_interval(free: u64) -> Duration {
     Duration::from_secs(free / MAX_WRITE_RATE).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
-/// Returns the free bytes on the disk that contains `directory`, and a report if that disk is nearly full.
-fn check(directory: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullDisk>)> {
+/// Returns the space of the disk that contains `directory`, and a report if that disk is nearly full.
+fn check(directory: &Path, was_full: bool) -> std::io::Result<(Space, Option<FullDisk>)> {
     let Space { free, size } = Space::of(directory)?;
-    Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
+    Ok((Space { free, size }, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
 }
 
 /// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.

@@ -2,11 +2,12 @@
 
 pub mod access;
 mod disk;
+mod disk_trend;
 mod layout;
 pub mod private;
 pub mod record;
 pub mod trash;
 
 pub use access::Access;
-pub use disk::{DiskMonitor, free_bytes_if_under_pressure, is_under_pressure};
+pub use disk::{DiskMonitor, DiskState, free_bytes_if_under_pressure, is_under_pressure};
 pub use layout::{DataDir, ReplicaDir, VolumeDir, replica_of};

@@ -17,7 +17,7 @@ pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except
     let world = &state.world;
     if world.order().is_empty() {
         let fix = "declare a node or pool".into();
-        return vec![Exclusion { rule: "fleet".into(), nodes: 0, examples: vec![], fix }];
+        return vec![Exclusion { kind: crate::RuleKind::Other, rule: "fleet".into(), nodes: 0, examples: vec![], fix }];
     }
     let rules = Rules { state, group, all: all(group, pin) };
     let mut tallies: Vec<Option<ExcludedNodes>> = vec![None; rules.all.len()];
@@ -43,7 +43,7 @@ pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except
     }
     let excluding = tallies.into_iter().zip(&rules.all).filter_map(|(tally, rule)| {
         let ExcludedNodes { nodes, examples, nearest, .. } = tally?;
-        Some(Exclusion { rule: rule.name(world), nodes, examples, fix: rules.remedy(nearest) })
+        Some(Exclusion { kind: rule.kind(), rule: rule.name(world), nodes, examples, fix: rules.remedy(nearest) })
     });
     let mut reasons = excluding.collect();
     if waits_for_gang {

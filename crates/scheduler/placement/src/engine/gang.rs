@@ -127,5 +127,8 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
         }
         _ => format!("relax the placement rules so that all {missing} replicas fit at once{within}, or drop gang"),
     };
-    reasons.insert(0, Exclusion { rule: format!("gang of {missing}"), nodes, examples, fix });
+    reasons.insert(
+        0,
+        Exclusion { kind: crate::RuleKind::Other, rule: format!("gang of {missing}"), nodes, examples, fix },
+    );
 }

@@ -15,6 +15,10 @@ impl Driver {
 }
 
 impl HardRule for Driver {
+    fn kind(&self) -> crate::RuleKind {
+        crate::RuleKind::Driver
+    }
+
     fn name(&self, _world: &World) -> String {
         format!("driver {}", self.kind)
     }

@@ -15,6 +15,10 @@ impl Pin {
 }
 
 impl HardRule for Pin {
+    fn kind(&self) -> crate::RuleKind {
+        crate::RuleKind::Pin
+    }
+
     fn name(&self, _world: &World) -> String {
         format!("pinned to {}", self.name)
     }

@@ -139,8 +139,8 @@ client([db], {{"DATABASE_URL": db.url}})"#
     fn fill_disk(&mut self) {
         let (primary, node) = self.cluster.settled_primary();
         let shell = self.cluster.nodes[&node].shell();
-        shell.run("fallocate -l $(($(df --output=avail -B1 / | tail -1) - 110 * 2**20)) /first");
-        self.wait_for_condition(&format!("node {node}"));
+        shell.run("fallocate -l $(($(df --output=avail -B1 / | tail -1) - (110 << 20))) /first");
+        self.wait_for_condition(&format!("node {node}: the disk of"));
         shell.run("cat /dev/zero > /second || true");
         wait_for("another primary", || match self.cluster.active() {
             Some(active) if active != primary => Ok(()),
@@ -159,7 +159,7 @@ client([db], {{"DATABASE_URL": db.url}})"#
     /// Replaces a machine by a new one with the same name.
     fn reinstall(&mut self, name: &str) {
         let machine = Machine::new(&self.cluster.network, name);
-        self.run(&format!("icefield node remove {name} --force --yes"));
+        self.wait_for_condition(&format!("node {name} is lost"));
         self.run(&format!("icefield install --on ssh://root@{} --rejoin --yes", machine.address()));
         self.cluster.nodes.insert(name.to_owned(), machine);
     }
@@ -169,9 +169,9 @@ client([db], {{"DATABASE_URL": db.url}})"#
         self.cluster.nodes.remove(&node).unwrap().power_off();
         self.check();
         self.reinstall(&node);
-        wait_for("the release", || {
-            self.cluster.operator().try_run(&format!("icefield volume release {primary} --yes"))
-        });
+        let remedy = format!("icefield volume release {primary}");
+        self.wait_for_condition(&format!("`{remedy}` lets it copy the data"));
+        self.run(&format!("{remedy} --yes"));
     }
 
     fn lose_two_machines(&mut self) {
@@ -188,11 +188,8 @@ client([db], {{"DATABASE_URL": db.url}})"#
         for (_, node) in &lost {
             self.cluster.nodes.remove(node).unwrap().power_off();
         }
-        for (replica, _) in &lost {
-            wait_for("the release", || {
-                self.cluster.operator().try_run(&format!("icefield volume release {replica} --yes"))
-            });
-        }
+        self.wait_for_condition(&format!("continues with {survivor}, which may lack the last writes"));
+        self.run(&format!("icefield volume release {} {} --yes", lost[0].0, lost[1].0));
         self.run("icefield service scale client --reset --no-wait");
         self.check();
         for (_, node) in &lost {

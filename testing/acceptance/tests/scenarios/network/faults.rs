@@ -1,7 +1,27 @@
 //! The network without its control plane, and machines that leave it.
 
 mod platforms {
-    use crate::network::{Cluster, UNREACHABLE, tcp, udp};
+    use icefield_acceptance::wait_for;
+
+    use crate::network::{Cluster, UNREACHABLE, tcp, transfer, udp};
+
+    #[test]
+    fn a_path_that_loses_large_packets_is_named_with_its_remedy() {
+        const BOXES: &str = "box('a', 'one'); box('b', 'two')";
+        let cluster = Cluster::install(&["two"]);
+        cluster.apply(BOXES);
+        let status = |test: &str| {
+            let script = format!("icefield status > status; {test} || {{ cat status; false; }}");
+            wait_for(test, || cluster.shell("one").try_run(&script));
+        };
+        let filter = "chain in { type filter hook prerouting priority -500; udp dport 7705 ip length > 1400 drop; }";
+        cluster.shell("two").run(&format!("nft 'table ip narrow {{ {filter}; }}'"));
+        status("grep 'node one: large packets to node two are lost.*network(mtu = 1280)' status");
+
+        cluster.apply(&format!("network(mtu = 1280); {BOXES}"));
+        status("! grep 'large packets' status");
+        cluster.replica("a").wait_for(&transfer("b"), "4000000");
+    }
 
     #[test]
     fn traffic_and_names_survive_dead_agents_and_a_reboot_without_servers() {

@@ -118,7 +118,13 @@ fn company(service: &str, label: &str) -> Vec<Affinity> {
 }
 
 fn nowhere(replica: &str) -> Unplaced {
-    let reason = Exclusion { rule: "cpu".into(), nodes: 4, examples: Vec::new(), fix: "lower cpu".into() };
+    let reason = Exclusion {
+        kind: icefield_placement::RuleKind::Other,
+        rule: "cpu".into(),
+        nodes: 4,
+        examples: Vec::new(),
+        fix: "lower cpu".into(),
+    };
     Unplaced { replica: replica.parse().unwrap(), reasons: Arc::new(vec![reason]) }
 }
 

@@ -6,7 +6,7 @@ mod task;
 
 use clap::{Args, Subcommand};
 use icefield_api::operations::{CancelBackup, ListBackups, ShowBackups};
-use icefield_api::{BackupFailure, BackupKind, BackupSelection, BackupStatus, Backups, VolumeOwner};
+use icefield_api::{BackupFailure, BackupKind, BackupSelection, Backups, VolumeOwner};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_command::environment::now;
@@ -99,22 +99,6 @@ async fn list(client: &Client, owner: Option<&VolumeOwner>, refresh: bool, json:
             .hint("`icefield backup list` shows all owners by their full names"));
     }
     output::print(&render::backups_in_detail(&backups, now()))
-}
-
-/// Prints the commands that restore `owners`, for a user who is about to give up their data.
-pub(super) async fn print_restore_hints(client: &Client, owners: &[&VolumeOwner]) -> Result<(), CommandError> {
-    for BackupStatus { owner, key, latest, target, .. } in client.call(ListBackups, [], &()).await?.volumes {
-        if let Some((snapshot, target)) = latest.zip(target)
-            && owners.iter().any(|one| one.overlaps(&owner))
-        {
-            let snapshot = render::backup_snapshot(&snapshot, now());
-            let scope = if owners.contains(&&owner) { "" } else { " on all replicas" };
-            output::line(&format!(
-                "{owner} {key} is backed up to {target}: `icefield backup restore {owner}` restores {snapshot}{scope}"
-            ))?;
-        }
-    }
-    Ok(())
 }
 
 async fn backups_of(client: &Client, owner: &VolumeOwner) -> Result<Backups, ClientError> {

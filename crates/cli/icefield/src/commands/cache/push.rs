@@ -101,7 +101,7 @@ fn store_path(path: &PathBuf, store: &icefield_cache::NixStore) -> Result<StoreP
 fn failed(to: &str, error: &PushError) -> CommandError {
     let command = CommandError::caused_by(format!("cannot push all paths to {to}"), error);
     match error {
-        PushError::Rejected { problem, .. } if problem.contains("401") || problem.contains("403") => {
+        PushError::Unauthorized { .. } => {
             command.hint("--token must be listed in the file passed to `icefield cache serve --tokens`")
         }
         _ => command.hint("retry; paths that were already uploaded are skipped"),

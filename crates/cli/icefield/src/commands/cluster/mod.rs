@@ -15,6 +15,7 @@ pub(crate) mod recovery_key;
 pub(crate) mod restore;
 #[cfg(feature = "linux")]
 pub(crate) mod security;
+mod silence;
 mod upgrade;
 pub(crate) mod xds;
 
@@ -38,6 +39,7 @@ enum ClusterCommand {
     Upgrade(upgrade::UpgradeArgs),
     Rebalance(rebalance::RebalanceArgs),
     Metrics(metrics::MetricsArgs),
+    Silence(silence::SilenceArgs),
     Audit(audit::AuditArgs),
     #[cfg(feature = "linux")]
     Security(security::SecurityArgs),
@@ -67,6 +69,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ClusterAdminArgs) -> Result
         ClusterCommand::Upgrade(arguments) => upgrade::run(cluster, arguments),
         ClusterCommand::Rebalance(arguments) => rebalance::run(cluster, arguments),
         ClusterCommand::Metrics(arguments) => metrics::run(cluster, arguments),
+        ClusterCommand::Silence(arguments) => silence::run(cluster, arguments),
         ClusterCommand::Audit(arguments) => audit::run(cluster, arguments),
         #[cfg(feature = "linux")]
         ClusterCommand::Security(arguments) => security::run(cluster, arguments),

@@ -179,6 +179,6 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
             &mut live,
         )
         .await?;
-        return Ok(if message.starts_with("done") { followed } else { 1 });
+        return Ok(if end.is_some_and(|event| !event.failed) { followed } else { 1 });
     }
 }

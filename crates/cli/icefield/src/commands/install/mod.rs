@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use icefield_api::{Condition, ConditionKind, NodeState};
 use icefield_command::CommandError;
 use icefield_command::environment::{own_binary, variable};
 use icefield_command::paint::style;
@@ -74,7 +75,8 @@ pub(crate) struct InstallArgs {
     /// Join the cluster of --server with this token (or @FILE), instead of creating one with your login
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
-    /// Rejoin a machine after its removal or a restore. The node keeps its volumes. A server that is no longer a member is stopped and its
+    /// Rejoin a machine after its removal or a restore, or let a reinstalled one replace the lost one with its name. The node keeps the
+    /// volumes on its disk. A server that is no longer a member is stopped and its
     /// data directory renamed; --as-server starts a new one
     #[arg(long, conflicts_with = "new_cluster")]
     rejoin: bool,
@@ -137,6 +139,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     } else if !missing.is_empty() && !survey.is_nixos {
         output::line(&format!("{} {place} lacks {}", style("!").yellow(), missing.join(", ")))?;
     }
+    let replaced = arguments.replaced_namesake(cluster, &survey, &installation)?;
     let hosting = arguments.hosting.plan(&shell, &survey, &installation.name)?;
     let steps = installation.steps(&survey);
     let Installation { name, address, .. } = &installation;
@@ -170,6 +173,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         };
         output::line(&format!("{} rejoin{reason}", style("+").green()))?;
     }
+    if replaced.node || replaced.server {
+        output::line(&format!("{} replace the lost machine {name}, and revoke its certificates", style("+").green()))?;
+    }
     if installation.agent && is_public(*address) {
         output::line(&format!("{} firewall the replicas' ports, because the address is public", style("+").green()))?;
     }
@@ -188,8 +194,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     if !arguments.yes && !confirmed("Install?")? {
         return Err(CommandError::new("nothing was changed"));
     }
+    if replaced.server {
+        connect::runtime()?.block_on(connect::require(cluster)?.remove_server(name.as_str(), false))?;
+    }
     for step in &steps {
-        let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
+        let first = match step {
+            Step::StartAgent if replaced.node => {
+                Some(FirstStart::Join(arguments.join_token(cluster, TokenHolder::Node(Some(name.clone())))?))
+            }
+            _ => arguments.first_start(step, cluster, &shell, &survey, &installation)?,
+        };
         let report = installation.take(step, &shell, first).map_err(|error| {
             let other = if matches!(step, Step::InstallPackages(_)) { ", or add --no-packages" } else { "" };
             CommandError::caused_by(format!("cannot {step}"), &error)
@@ -210,10 +224,54 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             "next: install the other machines under their former names, and run `icefield backup restore --all`",
         )?;
     }
+    if replaced.node {
+        output::line(
+            "next: `icefield status` shows the replicas that had data on the lost machine, and how to continue",
+        )?;
+    }
     Ok(0)
 }
 
+/// The roles in which a new machine takes the place of a lost one with its name.
+#[derive(Debug, Default)]
+struct Namesake {
+    node: bool,
+    server: bool,
+}
+
 impl InstallArgs {
+    /// Finds the members that have the name of a machine that is not one yet. Only `--rejoin` replaces them, and only if they are lost.
+    fn replaced_namesake(
+        &self,
+        cluster: &ClusterArgs,
+        survey: &HostFacts,
+        Installation { name, agent, server, .. }: &Installation,
+    ) -> Result<Namesake, CommandError> {
+        if self.new_cluster || self.token.is_some() {
+            return Ok(Namesake::default());
+        }
+        let status = connect::runtime()?.block_on(connect::require(cluster)?.status(None, connect::NO_WAIT))?;
+        let node = status.nodes.iter().find(|node| node.name == *name && node.enrolled && node.started.is_some());
+        let node = node.filter(|_| *agent && survey.node.is_none());
+        let has_server = *server
+            && survey.server.is_none()
+            && status.servers.iter().any(|one| one.voter && one.name == name.as_str());
+        let is_lost = |condition: &Condition| {
+            condition.kind == ConditionKind::ServerLost && condition.is_about("server", name.as_str())
+        };
+        if node.is_some_and(|node| node.state != NodeState::Lost)
+            || has_server && !status.conditions.iter().any(is_lost)
+        {
+            return Err(CommandError::new(format!("another machine is already named {name}, and is not lost"))
+                .hint("choose another name with --name; if that machine is gone, wait until `icefield status` says so, and add --rejoin"));
+        }
+        if (node.is_some() || has_server) && !self.rejoin {
+            return Err(CommandError::new(format!("a lost machine is named {name}"))
+                .hint("--rejoin replaces it with this one; or choose another name with --name"));
+        }
+        Ok(Namesake { node: node.is_some(), server: has_server })
+    }
+
     /// Returns the bootstrap or join parameters for a unit's first start.
     fn first_start(
         &self,

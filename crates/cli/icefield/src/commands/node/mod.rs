@@ -4,6 +4,8 @@ mod diff;
 pub(crate) mod drain;
 mod show;
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use icefield_api::operations::ListBackups;
 use icefield_api::{BackupStatus, ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
@@ -14,7 +16,6 @@ use serde_json::json;
 
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::apply;
-use crate::commands::backup::print_restore_hints;
 use crate::paint::style;
 use crate::{connect, output, render};
 
@@ -156,17 +157,15 @@ async fn remove(client: &Client, node: &Name, force: bool, yes: bool) -> Result<
 async fn confirm_waiting_replicas(client: &Client, node: &Name) -> Result<(), CommandError> {
     let volumes = client.volumes().await?.volumes;
     let attached = volumes.iter().filter(|volume| volume.node == *node && volume.state.is_attached());
-    let mut owners: Vec<_> = attached.map(|volume| &volume.owner).collect();
-    owners.dedup();
+    let owners: BTreeMap<_, _> = attached.map(|volume| (&volume.owner, &volume.recovery)).collect();
     if owners.is_empty() {
         return Ok(());
     }
-    print_restore_hints(client, &owners).await?;
-    output::line(&format!(
-        "{} will wait for the data on {node}; migrate it first with `icefield volume move`, or abandon it with `icefield volume \
-         release`",
-        owners.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-    ))?;
+    for (owner, recovery) in owners {
+        output::line(&format!("{owner} will wait for its data on {node}"))?;
+        output::line(&format!("  while {node} runs, `icefield volume move {owner} NODE` keeps the data"))?;
+        recovery.iter().try_for_each(|step| output::line(&format!("  {step}")))?;
+    }
     match apply::confirmed(&format!("Remove {node}?"))? {
         true => Ok(()),
         false => Err(CommandError::new(format!("{node} was not removed"))),

@@ -27,6 +27,8 @@ pub(crate) struct RolloutArgs {
 #[derive(Debug, Subcommand)]
 enum RolloutCommand {
     /// Shows the progress of rollouts, and what they wait for
+    ///
+    /// Exits with 1 if one of them has failed or was rolled back.
     Status {
         /// Show only this service, with its replicas, or this base: `base/NAME`
         #[arg(value_name = "SERVICE")]
@@ -230,13 +232,18 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
         }
         status.services.retain(|known| known.name == service);
     }
+    let of_services = status.services.iter().filter_map(|service| Some(service.rollout.as_ref()?.state));
+    let mut states = of_services.chain(status.bases.iter().map(icefield_api::BaseStatus::outcome));
+    let has_failed = states
+        .any(|state| matches!(state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack));
+    let code = if has_failed { icefield_command::exit_code::FAILED } else { 0 };
     if json.json {
         let mut response = json!({ "schema": status.schema, "services": status.services, "bases": status.bases });
         if let Some(stale) = &status.stale {
             response["stale"] = json!(stale);
         }
         output::json(&response)?;
-        return Ok(0);
+        return Ok(code);
     }
     let mut parts = Vec::new();
     if status.bases.is_empty() || !status.services.is_empty() {
@@ -250,7 +257,7 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
         output::print(&format!("\n{}", render::replicas(&status.services)))?;
     }
     connect::warn_if_stale(status.stale.as_ref());
-    Ok(0)
+    Ok(code)
 }
 
 fn history(cluster: &ClusterArgs, service: &ServiceName, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {

@@ -13,7 +13,6 @@ use super::replica::volumes;
 use super::replica::volumes::{ExportArgs, VolumeImportArgs};
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::apply;
-use crate::commands::backup::print_restore_hints;
 use crate::commands::naming::full_name;
 use crate::{connect, output, render};
 
@@ -55,10 +54,12 @@ enum VolumeCommand {
     Import(VolumeImportArgs),
     /// Abandons the data of a replica or job, which then starts with empty volumes
     ///
-    /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed.
+    /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed. A replica
+    /// of a store copies the data from the others; if only one copy is left, the store continues from that.
     Release {
-        /// The replica (db/0), the job, or the shared volume (shared:media)
-        owner: VolumeOwner,
+        /// The replicas (db/0), jobs, or shared volumes (shared:media)
+        #[arg(required = true, value_name = "OWNER")]
+        owners: Vec<VolumeOwner>,
         /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
@@ -132,15 +133,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             }
             VolumeCommand::Export(arguments) => return volumes::export(&client, arguments).await,
             VolumeCommand::Import(arguments) => return volumes::import(&client, arguments).await,
-            VolumeCommand::Release { owner, yes } => {
-                let owner = &full_owner(&client, owner).await?;
-                if !yes {
-                    print_restore_hints(&client, &[owner]).await?;
-                    require_confirmation(&format!("{owner} will start with no data. Continue?"))?;
-                }
-                client.release_volumes(owner).await?;
-                output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
-            }
+            VolumeCommand::Release { owners, yes } => release(&client, owners, *yes).await?,
             VolumeCommand::Use { owner, node, id, allow_outdated } => {
                 let owner = full_owner(&client, owner).await?;
                 let choice = VolumeChoice { owner, node: node.clone(), id: *id, allow_outdated: *allow_outdated };
@@ -168,6 +161,26 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
         }
         Ok(0)
     })
+}
+
+async fn release(client: &Client, written: &[VolumeOwner], yes: bool) -> Result<(), CommandError> {
+    let mut owners = Vec::new();
+    for owner in written {
+        owners.push(full_owner(client, owner).await?);
+    }
+    if !yes {
+        let volumes = client.volumes().await?.volumes;
+        for volume in owners.iter().filter_map(|owner| volumes.iter().find(|volume| volume.owner == *owner)) {
+            volume.recovery.iter().try_for_each(|step| output::line(step))?;
+        }
+        let names: Vec<String> = owners.iter().map(ToString::to_string).collect();
+        require_confirmation(&format!("{} will start with empty volumes. Continue?", names.join(" and ")))?;
+    }
+    for owner in &owners {
+        client.release_volumes(owner).await?;
+        output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
+    }
+    Ok(())
 }
 
 /// Resolves the owner's fully qualified name. Shared volumes, and owners that are no longer declared must already be qualified.

@@ -1,6 +1,6 @@
 //! Decides whether and where a backup, test restore or listing can start.
 
-use icefield_api::{BackupCause, BackupFailure, BackupKind, VolumeOwner};
+use icefield_api::{BackupCause, BackupFailure, BackupKind, NodeProblemKind, VolumeOwner};
 use icefield_plan::{BackupAction, PlannedDump, RepositoryId};
 use icefield_spec::{BackupPolicy, Name, Timestamp};
 
@@ -101,16 +101,24 @@ fn plan_backup(
     let volumes = state.backed_up_volumes(subject).into_iter();
     let checked = volumes.map(|(owner, volume)| (check_volume(state, seen, policy, owner, volume), owner, volume));
     // Retention is per volume, so a replicated service keeps to one replica for as long as it can.
-    let best = checked
-        .min_by_key(|(check, _, volume)| (check.is_err(), Some(&volume.node) == holder, Some(volume.id) != previous));
+    let is_short_of_space = |node: &Name| {
+        seen.node(node.as_str()).is_some_and(|observed| {
+            observed.disk.is_some()
+                || observed.problems.iter().any(|problem| problem.kind == NodeProblemKind::DiskFilling)
+        })
+    };
+    let best = checked.min_by_key(|(check, _, VolumeRecord { id, node, .. })| {
+        (check.is_err(), is_short_of_space(node), Some(node) == holder, Some(*id) != previous)
+    });
     let (check, owner, volume) = best.ok_or_else(no_policy)?;
     check?;
     slots.admit(&volume.node, owner)?;
     let new_id = RepositoryId::derive(&(state.version, now, volume.id));
     let repository = targets::repository(state, record, active, &volume.node, new_id).map_err(Obstacle::Failed)?;
     let dump = owner.replica().zip(policy.dump.clone()).map(|(replica, dump)| PlannedDump { replica, dump });
-    let action =
-        BackupAction::Backup { volume: volume.id, initialize: !repository.initialized, keep: policy.keep, dump };
+    // A user who asks for a backup may be about to repair something, and must not lose the snapshot from before the damage.
+    let keep = (!state.backups.requests.contains(&(subject.clone(), BackupKind::Backup))).then_some(policy.keep);
+    let action = BackupAction::Backup { volume: volume.id, initialize: !repository.initialized, keep, dump };
     let task = new_task(subject, &repository, &volume.node, action, now);
     Ok(TaskRecord { volume: BackupSubject::new(owner, &volume.key), ..task })
 }

@@ -49,7 +49,7 @@ pub(crate) struct BaseView<'a> {
     pub(super) state: &'a State,
     pub(super) seen: &'a Observations,
     pub(crate) name: &'a Name,
-    pub(super) update: Update,
+    pub(crate) update: Update,
     pub(crate) record: &'a BaseRecord,
     pub(super) members: Vec<Member<'a>>,
     /// The number of declared nodes.

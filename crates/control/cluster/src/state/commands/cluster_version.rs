@@ -49,6 +49,7 @@ impl Command {
             | Self::Release { .. }
             | Self::Note { .. }
             | Self::Notified { .. }
+            | Self::Silence { .. }
             | Self::Trust { .. }
             | Self::Secret { .. }
             | Self::DisasterRecovery { .. }

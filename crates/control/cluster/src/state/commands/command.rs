@@ -328,6 +328,13 @@ pub enum Command {
         /// The transition: raised, cleared or dropped.
         step: NodeConditionStep,
     },
+    /// Starts, extends or ends a silence.
+    Silence {
+        /// The timestamp of the command.
+        at: Timestamp,
+        /// The subject and the duration.
+        request: icefield_api::SilenceRequest,
+    },
     /// Records that an alert receiver was notified.
     Notified {
         /// The hash of the receiver's spec.

@@ -196,6 +196,7 @@ impl State {
             Command::DisasterRecovery { at, step } => Ok(self.disaster_recovery_step(at, step)),
             Command::Upgrade { to } => Ok(self.upgrade(to)),
             Command::Condition { at, node_condition, step } => Ok(self.node_condition(at, node_condition, step)),
+            Command::Silence { at, request } => Ok(self.silence(at, request)),
             Command::Notified { receiver, firing } => Ok(self.set_notified(receiver, firing)),
             Command::Backup { at, step } => self.backup_step(version, at, step),
             Command::Volume { at, step } => self.volume_step(version, at, step),

@@ -14,6 +14,7 @@ mod placement;
 mod rebalance;
 mod rollout;
 mod secret;
+mod silences;
 mod spec;
 mod system;
 mod trust;
@@ -169,6 +170,7 @@ impl From<&EventRecord> for Event {
             kind: record.kind(),
             subject: record.subject(),
             message: record.message(),
+            failed: record.details.is_failure(),
             by: record.by.clone(),
         }
     }
@@ -206,6 +208,15 @@ impl EventDetails {
             Self::Condition { machine: Identity::Node(_), .. } => EventKind::Node,
             Self::More { kind, .. } | Self::Note { kind, .. } => *kind,
         }
+    }
+
+    const fn is_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Rollout { event: RolloutEvent::Failed { .. } | RolloutEvent::RestartFailed { .. }, .. }
+                | Self::Rebalance(RebalanceEvent::Ended { .. })
+                | Self::Volume(VolumeEvent::MoveAborted { .. })
+        )
     }
 
     fn subject(&self) -> String {

@@ -16,8 +16,8 @@ pub struct VolumeProblem<'a> {
     pub owner: &'a VolumeOwner,
     record: &'a VolumeRecord,
     cause: Cause<'a>,
-    /// The commands that lose less than a release of the volumes.
-    alternatives: Option<String>,
+    /// The commands that continue without the volume, the least destructive first.
+    ways_out: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +38,48 @@ impl State {
     pub fn volume_problem<'a>(&'a self, owner: &'a VolumeOwner) -> Option<VolumeProblem<'a>> {
         let (record, cause) =
             self.volumes.attached(owner).find_map(|record| Some((record, self.cause(owner, record)?)))?;
-        let alternatives = match cause {
-            Cause::Rival(_) => None,
-            Cause::Fault(VolumeFault::Missing) | Cause::NodeRemoved => self.recovery_hint(owner),
-            Cause::Fault(_) | Cause::NodeUndeclared => self.restore_hint(owner),
-        };
-        Some(VolumeProblem { owner, record, cause, alternatives })
+        Some(VolumeProblem { owner, record, cause, ways_out: self.recovery_steps(owner).join(", or ") })
+    }
+
+    /// Describes the commands that let `owner` continue if its attached volumes are gone for good, the least destructive first.
+    pub(crate) fn recovery_steps(&self, owner: &VolumeOwner) -> Vec<String> {
+        let mut steps = self.steps_with_data(owner);
+        if self.intact_siblings(owner) == 0 {
+            steps.push(format!("`icefield volume release {owner}` abandons the data"));
+        }
+        steps
+    }
+
+    /// Returns those of [`Self::recovery_steps`] that bring data back.
+    fn steps_with_data(&self, owner: &VolumeOwner) -> Vec<String> {
+        if self.intact_siblings(owner) == 0 {
+            return self.restore_hint(owner).into_iter().chain(self.outdated_copy_hint(owner)).collect();
+        }
+        let (intact, gone) = self.siblings(owner);
+        vec![match intact.as_slice() {
+            [survivor] if !gone.is_empty() => {
+                let lost: Vec<String> = gone.iter().chain([owner]).map(ToString::to_string).collect();
+                format!(
+                    "`icefield volume release {}` continues with {survivor}, which may lack the last writes",
+                    lost.join(" ")
+                )
+            }
+            _ => format!("`icefield volume release {owner}` lets it copy the data from the other replicas"),
+        }]
+    }
+
+    /// Returns the other copies of the store of `owner`: those that are intact, and those that are not available.
+    fn siblings(&self, owner: &VolumeOwner) -> (Vec<VolumeOwner>, Vec<VolumeOwner>) {
+        let copies = self.store_of(owner).into_iter().flat_map(|_| self.volumes.copies(&owner.service).into_keys());
+        let others =
+            copies.map(|index| VolumeOwner { index: Some(index), ..owner.clone() }).filter(|other| other != owner);
+        others.partition(|other| {
+            self.volumes.attached(other).all(|copy| copy.fault.is_none() && self.is_available(&copy.node))
+        })
+    }
+
+    fn intact_siblings(&self, owner: &VolumeOwner) -> usize {
+        self.siblings(owner).0.len()
     }
 
     /// Describes the commands that bring back data of `replica`, if the node with its volumes is unavailable.
@@ -55,7 +91,7 @@ impl State {
     }
 
     fn recovery_hint(&self, owner: &VolumeOwner) -> Option<String> {
-        let hints: Vec<String> = self.restore_hint(owner).into_iter().chain(self.outdated_copy_hint(owner)).collect();
+        let hints = self.steps_with_data(owner);
         (!hints.is_empty()).then(|| hints.join(", or "))
     }
 
@@ -70,9 +106,10 @@ impl State {
         records.retain(|(_, record)| record.own_repositories().any(has_survived));
         let named = records.into_iter().find_map(|(subject, _)| match self.backed_up_volumes(subject).as_slice() {
             [] => None,
-            [_] => Some(owner),
+            [_] if self.store_of(owner).is_none() => Some(owner),
+            [_] => Some(&subject.owner),
             // A restore of a store would also roll back the intact replicas.
-            all if all.iter().any(|(_, copy)| copy.fault.is_none() && self.is_available(&copy.node)) => None,
+            _ if self.intact_siblings(owner) > 0 => None,
             _ => Some(&subject.owner),
         })?;
         Some(format!("`icefield backup restore {named}` restores its last backup"))
@@ -123,10 +160,7 @@ impl fmt::Display for VolumeProblem<'_> {
         let owner = self.owner;
         let VolumeRecord { id, key, node, epoch, .. } = self.record;
         let release = format!("`icefield volume release {owner}` abandons the data");
-        let ways_out = match &self.alternatives {
-            Some(alternatives) => format!("{alternatives}, or {release}"),
-            None => release.clone(),
-        };
+        let ways_out = &self.ways_out;
         match self.cause {
             Cause::Rival(rival) => {
                 let other = &rival.node;

@@ -31,6 +31,7 @@ pub(crate) mod server_url;
 pub(crate) mod servers;
 pub(crate) mod services;
 pub(crate) mod sessions;
+pub(crate) mod silences;
 pub(crate) mod specs;
 pub(crate) mod stack_rollback;
 pub(crate) mod stacks;

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// The time that a condition must last before it fires, and be absent before it is resolved. It hides restarts and failovers.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(10);
+/// The time that another cause must last before its alert is sent again. The phases of a crash loop are shorter.
+const CAUSE_DELAY: Duration = Duration::from_secs(30);
 /// The maximum number of conditions that a receiver knows as firing. Further ones wait until others are resolved.
 const MAX_FIRING: usize = 200;
 
@@ -20,6 +22,18 @@ struct Tracked {
     is_firing: bool,
     first_seen: Instant,
     last_seen: Instant,
+    /// The cause that is about to replace that of `condition`, and the time when it appeared.
+    next_cause: Option<(String, Instant)>,
+}
+
+/// Returns a condition's text without its figures, which change all the time while the cause stays the same.
+fn cause(condition: &Condition) -> String {
+    condition.to_string().replace(|c: char| c.is_ascii_digit() || c == '.', "")
+}
+
+/// Measured conditions have no cause, but only figures and their units.
+fn has_other_cause(before: &Condition, after: &Condition) -> bool {
+    !is_measured(after.kind) && cause(before) != cause(after)
 }
 
 /// Returns true if conditions of this kind come from measurements, and so have lasted for a while already.
@@ -31,19 +45,42 @@ impl Debounce {
     /// Starts with the conditions that an earlier leader has reported as firing.
     pub(super) fn new(firing: impl Iterator<Item = Condition>, now: Instant) -> Self {
         let track = |condition: Condition| {
-            (condition.key(), Tracked { condition, is_firing: true, first_seen: now, last_seen: now })
+            (condition.key(), Tracked { condition, is_firing: true, first_seen: now, last_seen: now, next_cause: None })
         };
         Self(firing.map(track).collect())
     }
 
     /// Updates pending and firing alerts from the `present` conditions. Metric-based alerts are not resolved until this leader
-    /// `has_measurements`.
-    pub(super) fn update(&mut self, present: Vec<Condition>, has_measurements: bool, now: Instant) {
+    /// `has_measurements`. A silenced condition does not begin to fire, and is not updated.
+    pub(super) fn update(
+        &mut self,
+        present: Vec<Condition>,
+        is_silenced: impl Fn(&Condition) -> bool,
+        has_measurements: bool,
+        now: Instant,
+    ) {
         for condition in present {
-            let key = condition.key();
-            let (was_firing, first_seen) = self.0.get(&key).map_or((false, now), |old| (old.is_firing, old.first_seen));
-            let is_firing = was_firing || is_measured(condition.kind) || now - first_seen >= DEBOUNCE_DELAY;
-            self.0.insert(key, Tracked { condition, is_firing, first_seen, last_seen: now });
+            let new = || Tracked {
+                condition: condition.clone(),
+                is_firing: false,
+                first_seen: now,
+                last_seen: now,
+                next_cause: None,
+            };
+            let tracked = self.0.entry(condition.key()).or_insert_with(new);
+            tracked.last_seen = now;
+            if is_silenced(&condition) {
+                continue;
+            }
+            let (cause, previous) = (cause(&condition), tracked.next_cause.take());
+            let since = previous.filter(|(previous, _)| *previous == cause).map_or(now, |(_, since)| since);
+            let is_similar = tracked.is_firing && tracked.condition.severity == condition.severity;
+            if is_similar && has_other_cause(&tracked.condition, &condition) && now - since < CAUSE_DELAY {
+                tracked.next_cause = Some((cause, since));
+                continue;
+            }
+            tracked.is_firing |= is_measured(condition.kind) || now - tracked.first_seen >= DEBOUNCE_DELAY;
+            tracked.condition = condition;
         }
         self.0.retain(|(kind, _), tracked| {
             let is_unknown = is_measured(*kind) && !has_measurements;
@@ -82,7 +119,7 @@ impl AlertDiff {
                 let Some(left) = room.checked_sub(1) else { continue };
                 room = left;
             }
-            if before.is_none_or(|before| before.severity != condition.severity) {
+            if before.is_none_or(|before| before.severity != condition.severity || has_other_cause(before, condition)) {
                 difference.firing.push(condition.clone());
             }
             difference.known.push(condition.clone());
@@ -106,7 +143,12 @@ mod tests {
         let start = Instant::now();
         let mut debounce = Debounce::new(std::iter::empty(), start);
         let mut fires = |second, is_present: bool| {
-            debounce.update(vec![lost(1); usize::from(is_present)], true, start + Duration::from_secs(second));
+            debounce.update(
+                vec![lost(1); usize::from(is_present)],
+                |_| false,
+                true,
+                start + Duration::from_secs(second),
+            );
             !debounce.firing().is_empty()
         };
         let steps = [(0, true), (8, false), (9, true), (18, true), (19, true), (20, false), (28, false), (29, false)];
@@ -119,16 +161,42 @@ mod tests {
         let start = Instant::now();
         let burning = Condition { kind: ConditionKind::ErrorBudgetBurn, ..lost(1) };
         let mut debounce = Debounce::new([lost(1), burning.clone()].into_iter(), start);
-        debounce.update(Vec::new(), false, start + DEBOUNCE_DELAY * 3);
+        debounce.update(Vec::new(), |_| false, false, start + DEBOUNCE_DELAY * 3);
         assert_eq!(debounce.firing(), [burning]);
-        debounce.update(Vec::new(), true, start + DEBOUNCE_DELAY * 4);
+        debounce.update(Vec::new(), |_| false, true, start + DEBOUNCE_DELAY * 4);
         assert_eq!(debounce.firing(), []);
     }
 
     #[test]
-    fn a_receiver_is_notified_of_state_and_severity_changes_only() {
-        let reworded = Condition { message: "is still lost".into(), ..lost(1) };
-        assert_eq!(AlertDiff::between(&[lost(1)], &[reworded]), None);
+    fn another_cause_is_sent_once_it_has_lasted() {
+        let because = |cause: &str| vec![Condition { message: cause.into(), ..lost(1) }];
+        let start = Instant::now();
+        let known = because("70 MiB free");
+        let mut debounce = Debounce::new(known.clone().into_iter(), start);
+        let steps =
+            [(0, "9 MiB free"), (40, "8 MiB free"), (41, "drained"), (60, "no WAL"), (89, "no WAL"), (90, "no WAL")];
+        let sent = steps.map(|(second, cause)| {
+            debounce.update(because(cause), |_| false, true, start + Duration::from_secs(second));
+            AlertDiff::between(&known, &debounce.firing()).is_some()
+        });
+        assert_eq!(sent, [false, false, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_silence_holds_back_new_alerts_until_it_ends_and_resolves_none() {
+        let start = Instant::now();
+        let mut debounce = Debounce::new([lost(1)].into_iter(), start);
+        for second in [0, 60] {
+            debounce.update(vec![lost(1), lost(2)], |_| true, true, start + Duration::from_secs(second));
+        }
+        assert_eq!(debounce.firing(), [lost(1)]);
+        debounce.update(vec![lost(1), lost(2)], |_| false, true, start + Duration::from_secs(61));
+        assert_eq!(debounce.firing(), [lost(1), lost(2)]);
+    }
+
+    #[test]
+    fn a_receiver_is_notified_of_changes_only() {
+        assert_eq!(AlertDiff::between(&[lost(1)], &[lost(1)]), None);
         let urgent = Condition { severity: Severity::Page, ..lost(1) };
         let firing = vec![urgent, lost(3)];
         let expected = AlertDiff { firing: firing.clone(), resolved: vec![lost(2)], known: firing.clone() };

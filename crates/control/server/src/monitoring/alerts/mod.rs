@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{Alert, Condition, ConditionKind, EventKind, SCHEMA};
+use icefield_api::{Alert, Condition, ConditionKind, EventKind, SCHEMA, Silence};
 use icefield_cluster::observe::FindingSource;
 use icefield_cluster::view;
 use icefield_raft::Leader;
@@ -56,7 +56,7 @@ pub(super) async fn notify(app: &Arc<App>) {
         let start = Instant::now();
         let receivers = receivers(app).await;
         if !receivers.is_empty()
-            && app.state().await.is_ok()
+            && let Ok(state) = app.state().await
             && let Ok(mut conditions) = app.overview_with_conditions().await.map(|(_, conditions)| conditions)
         {
             // Receivers would take the other conditions of a standby for those of the original.
@@ -65,7 +65,9 @@ pub(super) async fn notify(app: &Arc<App>) {
             }
             let is_measured =
                 app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
-            debounce.update(conditions, is_measured, Instant::now());
+            let silences: Vec<&Silence> = state.silences_at(app.clock.now()).collect();
+            let is_silenced = |condition: &Condition| silences.iter().any(|silence| silence.covers(condition));
+            debounce.update(conditions, is_silenced, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
         deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);

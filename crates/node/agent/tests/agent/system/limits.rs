@@ -18,7 +18,7 @@ tests![
 async fn node_with_cgroups() -> Fixture {
     require::root();
     let fixture = Fixture::running().await;
-    assert_eq!(fixture.cluster.heartbeat(|_| true).await.message, None, "this test needs writable cgroups");
+    assert_eq!(fixture.cluster.heartbeat(|_| true).await.problems, [], "this test needs writable cgroups");
     fixture
 }
 

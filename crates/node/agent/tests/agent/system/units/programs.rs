@@ -209,6 +209,7 @@ async fn a_missing_manager_is_reported() {
     let mut fixture = Fixture::new().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.start_with(config(&fixture, SystemdConfig::user(fixture.path("nothing")))).await;
-    let message = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await.message.unwrap_or_default();
-    assert!(message.contains("cannot run services under systemd (--systemd user)"), "{message}");
+    let problems = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await.problems;
+    let expected = "cannot run services under systemd (--systemd user)";
+    assert!(problems.iter().any(|problem| problem.detail.contains(expected)), "{problems:?}");
 }
