@@ -15,8 +15,7 @@ use crate::state::{
     VolumeStep,
 };
 
-/// A state change, as stored in the Raft log. All times (`at`) are Unix milliseconds on the proposing server's clock. Field names must not
-/// collide with those of [`crate::state::Proposal`], into which they are flattened.
+/// A state change, as stored in the Raft log. All times (`at`) are Unix milliseconds on the proposing server's clock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {

@@ -18,7 +18,6 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The command.
-    #[serde(flatten)]
     pub command: Command,
     /// The request; `None` if the command comes from the leader itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
