@@ -36,7 +36,7 @@ pub fn run(seed: u64) -> Result<Vec<&'static str>, String> {
     let mut fleet = RestoreRun::new(Rng::new(seed, "restores"));
     let Err(error) = fleet.run_faults() else { return Ok(fleet.faults) };
     let volumes = fleet.state.volumes.iter().map(|(owner, record)| format!("{owner}: {record:?}\n"));
-    Err(format!("seed {seed}: {error}\n{}{:?}", volumes.collect::<String>(), fleet.faults))
+    Err(format!("seed {seed}: {error}\n{}{}", volumes.collect::<String>(), fleet.history()))
 }
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ struct Host {
     roles: Option<BTreeMap<ReplicaId, Role>>,
 }
 
-/// What an agent reports about a process.
+/// The state that an agent reports for a process.
 #[derive(Debug, Clone, Copy)]
 struct Role {
     state: ReplicaState,
@@ -253,6 +253,12 @@ impl RestoreRun {
         Ok(())
     }
 
+    /// Returns the cluster's events, and the faults.
+    fn history(&self) -> String {
+        let events = self.state.events.iter().map(|event| format!("{}: {}\n", event.subject(), event.message()));
+        format!("{}{:?}", events.collect::<String>(), self.faults)
+    }
+
     fn apply(&mut self, spec: Spec) -> bool {
         self.propose(Command::Apply { at: self.time(), spec: Box::new(spec), expect: None })
     }
@@ -288,7 +294,8 @@ impl Host {
             self.disk.sync(plan, shared, now);
             self.disk.run_backup_tasks(plan, &mut shared.repositories, now);
         }
-        self.disk.write(plan, plan.replicas.keys().cloned(), shared)
+        // A run that models processes also models their data.
+        self.disk.write(plan, plan.replicas.keys().filter(|_| self.roles.is_none()).cloned(), shared)
     }
 
     fn receive(&mut self, offered: Option<Generation>) {

@@ -100,6 +100,8 @@ fn assert_stores_keep_their_writes(seeds: Range<u64>) {
 #[test]
 fn a_store_keeps_one_lineage_and_its_disruption_budget() {
     assert_stores_keep_their_writes(0..12);
+    // An undo while the store was stopped.
+    restores::stores::run(53).unwrap();
 }
 
 /// These run hundreds of seeds each, so they are built with optimisation.

@@ -30,23 +30,14 @@ pub fn run(seed: u64) -> Result<Vec<&'static str>, String> {
         StoreRun { fleet, data: BTreeMap::new(), processes: BTreeMap::new(), acknowledged: 0, is_protected: false };
     match run.run_faults() {
         Ok(()) => Ok(run.fleet.faults),
-        Err(error) => {
-            let events =
-                run.fleet.state.events.iter().map(|event| format!("{}: {}\n", event.subject(), event.message()));
-            Err(format!(
-                "seed {seed}: {error}\n{}{:?}\n{:?}",
-                events.collect::<String>(),
-                run.fleet.faults,
-                run.processes
-            ))
-        }
+        Err(error) => Err(format!("seed {seed}: {error}\n{}\n{:?}", run.fleet.history(), run.processes)),
     }
 }
 
 struct StoreRun {
     fleet: RestoreRun,
     data: BTreeMap<VolumeId, Data>,
-    processes: BTreeMap<(Name, ReplicaId), Process>,
+    processes: BTreeMap<(Name, ReplicaId), Member>,
     /// The number of writes that clients rely on.
     acknowledged: u64,
     /// True if three replicas were healthy, and only work that the disruption budget covers has happened since.
@@ -61,9 +52,9 @@ struct Data {
 }
 
 #[derive(Debug)]
-struct Process {
+struct Member {
     incarnation: (Revision, u64, VolumeId),
-    /// What it was told at its start.
+    /// The lineage that it was given at its start.
     lineage: Lineage,
     is_single: bool,
     started: u64,
@@ -212,7 +203,7 @@ impl StoreRun {
                         let role =
                             Role { state: ReplicaState::Starting, since: now, active: (!is_single).then_some(false) };
                         let lineage = planned.lineage.expect("each replica of a store has a lineage");
-                        Process { incarnation, lineage, is_single, started: now, role }
+                        Member { incarnation, lineage, is_single, started: now, role }
                     });
                 self.processes.insert(key, process);
             }
@@ -221,7 +212,7 @@ impl StoreRun {
 
     /// Lets the seed of a lineage create or adopt its data.
     fn open_data(&mut self) -> Result<(), String> {
-        for ((_, replica), Process { incarnation: (.., volume), lineage, .. }) in &self.processes {
+        for ((_, replica), Member { incarnation: (.., volume), lineage, .. }) in &self.processes {
             let is_new = self.data.is_empty();
             match (lineage.membership, self.data.get_mut(volume)) {
                 (Membership::Initial | Membership::Seed, Some(data)) => data.lineage = data.lineage.max(lineage.number),
@@ -240,7 +231,7 @@ impl StoreRun {
     fn replicate(&mut self) -> Result<(), String> {
         let now = self.fleet.now;
         let listed = view::endpoints(&self.fleet.state, &self.fleet.seen, &name("db")).endpoints;
-        let mut lineages: BTreeMap<(u64, bool), Vec<(&(Name, ReplicaId), &mut Process)>> = BTreeMap::new();
+        let mut lineages: BTreeMap<(u64, bool), Vec<(_, &mut Member)>> = BTreeMap::new();
         for (key, process) in self.processes.iter_mut().filter(|(_, process)| now >= process.started + WARM_UP) {
             let is_seed = matches!(process.lineage.membership, Membership::Initial | Membership::Seed);
             if is_seed || !process.is_single {
@@ -250,7 +241,7 @@ impl StoreRun {
         for ((lineage, is_single), mut group) in lineages {
             let copies = self.data.values().filter(|data| data.lineage == lineage);
             let (members, newest) = (copies.clone().count(), copies.map(|data| data.writes).max());
-            let writes = |process: &Process| {
+            let writes = |process: &Member| {
                 self.data.get(&process.incarnation.2).filter(|data| data.lineage == lineage).map(|data| data.writes)
             };
             // The program's own consensus: a primary needs another member unless it is the only one, and has the last writes.
@@ -294,8 +285,8 @@ impl StoreRun {
         let is_calm = self.fleet.hosts.iter().all(|(node, host)| {
             !host.is_off
                 && !host.is_cut_off
-                && !state.nodes[node].lost
-                && host.generation.as_ref().is_some_and(|own| own.number == state.nodes[node].generation)
+                && (state.nodes.get(node).zip(host.generation.as_ref()))
+                    .is_some_and(|(record, own)| !record.lost && own.number == record.generation)
         });
         let is_whole = declared == Some(3) && self.healthy() == 3 && state.volumes.copies(&name("db")).len() == 3;
         self.is_protected |= is_whole && is_calm;

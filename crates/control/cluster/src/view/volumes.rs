@@ -26,7 +26,7 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
             Usage::Removing => VolumeState::Removing,
         },
         fault: record.fault.clone(),
-        recovery: if record.is_attached() { state.recovery_steps(owner) } else { Vec::new() },
+        recovery: if record.is_attached() { state.recovery_steps(owner, true) } else { Vec::new() },
         moving: if record.is_attached() {
             state.move_of(owner).map(|running| VolumeMoveStatus {
                 to: running.to.clone(),

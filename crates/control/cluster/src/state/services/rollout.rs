@@ -77,9 +77,10 @@ impl State {
     pub(super) fn check_revision(&self, service: &ServiceName, revision: Revision) -> Result<(), StoreError> {
         let store = self.unit(service, revision).and_then(|planned| planned.unit.store.as_ref());
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
-        store
-            .zip(declared)
-            .map_or(Ok(()), |(store, declared)| self.volumes.check_store(service, store, declared.replicas))
+        let Some((store, declared)) = store.zip(declared) else { return Ok(()) };
+        // A stopped store must be able to start again.
+        let least = declared.unit.store.as_ref().and_then(|store| store.replicas.first().copied());
+        self.volumes.check_store(service, store, declared.replicas.max(least.unwrap_or(0)))
     }
 
     /// Rejects a step that was decided before the service's spec or its rollout changed.

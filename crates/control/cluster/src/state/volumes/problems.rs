@@ -38,12 +38,14 @@ impl State {
     pub fn volume_problem<'a>(&'a self, owner: &'a VolumeOwner) -> Option<VolumeProblem<'a>> {
         let (record, cause) =
             self.volumes.attached(owner).find_map(|record| Some((record, self.cause(owner, record)?)))?;
-        Some(VolumeProblem { owner, record, cause, ways_out: self.recovery_steps(owner).join(", or ") })
+        let is_gone = matches!(cause, Cause::Fault(VolumeFault::Missing) | Cause::NodeRemoved);
+        Some(VolumeProblem { owner, record, cause, ways_out: self.recovery_steps(owner, is_gone).join(", or ") })
     }
 
-    /// Describes the commands that let `owner` continue if its attached volumes are gone for good, the least destructive first.
-    pub(crate) fn recovery_steps(&self, owner: &VolumeOwner) -> Vec<String> {
-        let mut steps = self.steps_with_data(owner);
+    /// Describes the commands that let `owner` continue without its attached volumes, the least destructive first. An outdated copy is
+    /// offered only if the newest one `is_gone`.
+    pub(crate) fn recovery_steps(&self, owner: &VolumeOwner, is_gone: bool) -> Vec<String> {
+        let mut steps = self.steps_with_data(owner, is_gone);
         if self.intact_siblings(owner) == 0 {
             steps.push(format!("`icefield volume release {owner}` abandons the data"));
         }
@@ -51,9 +53,10 @@ impl State {
     }
 
     /// Returns those of [`Self::recovery_steps`] that bring data back.
-    fn steps_with_data(&self, owner: &VolumeOwner) -> Vec<String> {
+    fn steps_with_data(&self, owner: &VolumeOwner, is_gone: bool) -> Vec<String> {
         if self.intact_siblings(owner) == 0 {
-            return self.restore_hint(owner).into_iter().chain(self.outdated_copy_hint(owner)).collect();
+            let outdated = self.outdated_copy_hint(owner).filter(|_| is_gone);
+            return self.restore_hint(owner).into_iter().chain(outdated).collect();
         }
         let (intact, gone) = self.siblings(owner);
         vec![match intact.as_slice() {
@@ -91,7 +94,7 @@ impl State {
     }
 
     fn recovery_hint(&self, owner: &VolumeOwner) -> Option<String> {
-        let hints = self.steps_with_data(owner);
+        let hints = self.steps_with_data(owner, true);
         (!hints.is_empty()).then(|| hints.join(", or "))
     }
 
