@@ -1,6 +1,6 @@
 //! The disruption budget: how many replicas of a service planned work may stop.
 //!
-//! Drains, reboots, restarts, reloads, resizes and moves all ask [`Budget`]. A rollout has the same limit and the same view of each replica,
+//! Drains, reboots, restarts, reloads, resizes and moves all ask [`DisruptionBudget`]. A rollout has the same limit and the same view of each replica,
 //! but also counts its surge replicas (`rollouts::view`).
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::observe::Observations;
 
 /// The stops that one decision may still make.
 #[derive(Debug)]
-pub(crate) struct Budget<'a> {
+pub(crate) struct DisruptionBudget<'a> {
     state: &'a State,
     seen: &'a Observations,
     wanted: &'a DesiredReplicas,
@@ -32,7 +32,7 @@ struct Availability {
     unavailable: Vec<ReplicaId>,
 }
 
-impl<'a> Budget<'a> {
+impl<'a> DisruptionBudget<'a> {
     pub(crate) fn new(state: &'a State, seen: &'a Observations, wanted: &'a DesiredReplicas, now: Timestamp) -> Self {
         Self { state, seen, wanted, now, services: BTreeMap::new() }
     }

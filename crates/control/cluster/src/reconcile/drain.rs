@@ -4,7 +4,7 @@ use icefield_api::{DisruptionWait, PinReason, StateVersion};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
-use super::budget::{Budget, by_service};
+use super::budget::{DisruptionBudget, by_service};
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
@@ -32,7 +32,7 @@ pub(super) fn due(
     if draining.is_empty() {
         return None;
     }
-    let stays = pinned_removals(state, Budget::new(state, seen, planner.desired_replicas(), now), &draining);
+    let stays = pinned_removals(state, DisruptionBudget::new(state, seen, planner.desired_replicas(), now), &draining);
     if !stays.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes: stays });
     }
@@ -58,7 +58,7 @@ pub(super) fn pinned_on(state: &State, node: &Name) -> Vec<Vec<ReplicaId>> {
 /// Takes the pinned `replicas` of one service and one node from the budget, if they may stop now.
 pub(super) fn take_pinned(
     state: &State,
-    budget: &mut Budget<'_>,
+    budget: &mut DisruptionBudget<'_>,
     replicas: &[ReplicaId],
 ) -> Result<(), DisruptionWait> {
     // A daemon serves only its own node.
@@ -71,7 +71,7 @@ pub(super) fn take_pinned(
 }
 
 /// Returns the removals of the replicas that cannot run elsewhere, from those of `nodes` that have no others left.
-fn pinned_removals(state: &State, mut budget: Budget<'_>, nodes: &[&Name]) -> Vec<Change> {
+fn pinned_removals(state: &State, mut budget: DisruptionBudget<'_>, nodes: &[&Name]) -> Vec<Change> {
     let has_only_pinned =
         |node: &&&Name| state.placed.on_node(node.as_str()).all(|(replica, _)| pin_reason(state, replica).is_some());
     let mut groups: Vec<(&Name, Vec<ReplicaId>)> = (nodes.iter().filter(has_only_pinned))

@@ -4,7 +4,7 @@ use icefield_api::{DrainOutcome, DrainedReplica, ReplicaMove};
 use icefield_placement::{Change, ChangeKind, Engine, Host, ReplicaId, Schedulability};
 use icefield_spec::{Name, Timestamp};
 
-use super::budget::Budget;
+use super::budget::DisruptionBudget;
 use super::desired_replicas::DesiredReplicas;
 use super::displaced::fitting;
 use super::drain::{pin_reason, pinned_on, take_pinned};
@@ -31,7 +31,7 @@ pub(crate) fn preview_drain(
     let changes = leave(&mut engine, state, host);
     let wanted = DesiredReplicas::new(state);
     let possible = SafeMoves::new(state, seen, &wanted, &changes, now);
-    let mut budget = Budget::new(state, seen, &wanted, now);
+    let mut budget = DisruptionBudget::new(state, seen, &wanted, now);
     let waits = pinned_on(state, node).into_iter().filter_map(|group| {
         let wait = take_pinned(state, &mut budget, &group).err()?;
         Some((group.first()?.service.clone(), wait))

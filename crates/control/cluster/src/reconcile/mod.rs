@@ -69,7 +69,7 @@ pub use recovery::{Difference, differences};
 
 pub(crate) use backups::backup_waits_for;
 pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};
-pub(crate) use budget::Budget;
+pub(crate) use budget::DisruptionBudget;
 pub(crate) use desired_replicas::DesiredReplicas;
 pub(crate) use drain_preview::preview_drain;
 pub(crate) use host::{UnjoinedNodes, architecture_mismatch, awaits_driver, pending_drivers};

@@ -5,7 +5,7 @@ use icefield_api::{CopyState, DisruptionWait, StoredVolume, VolumeOwner};
 use icefield_placement::{Exclusion, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 
-use super::budget::{Budget, by_service};
+use super::budget::{DisruptionBudget, by_service};
 use super::desired_replicas::DesiredReplicas;
 use super::host::UnjoinedNodes;
 use super::placing::solve;
@@ -17,7 +17,7 @@ use crate::{Command, State};
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     // The volumes of daemons never move.
     let wanted = DesiredReplicas::default();
-    let mut budget = Budget::new(state, seen, &wanted, now);
+    let mut budget = DisruptionBudget::new(state, seen, &wanted, now);
     let steps = state.moves.iter().filter_map(|(replica, one)| step(state, seen, &mut budget, replica, one));
     steps.map(|step| Command::Volume { at: now, step }).collect()
 }
@@ -25,7 +25,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
 /// Takes the replicas that the cutover of a move stops from the budget, if they may stop now.
 pub(crate) fn check_cutover(
     state: &State,
-    budget: &mut Budget<'_>,
+    budget: &mut DisruptionBudget<'_>,
     running: &VolumeMove,
 ) -> Result<(), DisruptionWait> {
     let users: BTreeSet<ReplicaId> = running.owners.iter().flat_map(|owner| state.placed_replicas(owner)).collect();
@@ -35,7 +35,7 @@ pub(crate) fn check_cutover(
 fn step(
     state: &State,
     seen: &Observations,
-    budget: &mut Budget<'_>,
+    budget: &mut DisruptionBudget<'_>,
     replica: &ReplicaId,
     running: &VolumeMove,
 ) -> Option<VolumeStep> {

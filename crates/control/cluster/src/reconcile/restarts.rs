@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_placement::ReplicaId;
 use icefield_spec::Timestamp;
 
-use super::budget::Budget;
+use super::budget::DisruptionBudget;
 use super::desired_replicas::DesiredReplicas;
 use crate::observe::Observations;
 use crate::{Command, State};
@@ -15,7 +15,7 @@ const MAX_RESTARTS: usize = 1_000;
 
 /// Returns the command that restarts the next replicas.
 pub(super) fn due(state: &State, seen: &Observations, wanted: &DesiredReplicas, now: Timestamp) -> Option<Command> {
-    let mut budget = Budget::new(state, seen, wanted, now);
+    let mut budget = DisruptionBudget::new(state, seen, wanted, now);
     let requested = state
         .services
         .iter()

@@ -4,7 +4,7 @@ use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{ServiceName, Timestamp};
 
-use super::budget::Budget;
+use super::budget::DisruptionBudget;
 use super::desired_replicas::DesiredReplicas;
 use super::holders::permitted_changes;
 use super::incremental_planner::IncrementalPlanner;
@@ -40,7 +40,7 @@ impl SafeMoves {
         now: Timestamp,
     ) -> Self {
         let mut possible = Self { basis: state.basis, ..Self::default() };
-        let mut budget = Budget::new(state, seen, wanted, now);
+        let mut budget = DisruptionBudget::new(state, seen, wanted, now);
         for change in changes {
             match possible.evaluate(state, &mut budget, change) {
                 Some(change) => possible.moves.push(change),
@@ -52,7 +52,7 @@ impl SafeMoves {
     }
 
     /// Returns the move for a change; `None` if it must wait.
-    fn evaluate(&mut self, state: &State, budget: &mut Budget<'_>, change: &Change) -> Option<Move> {
+    fn evaluate(&mut self, state: &State, budget: &mut DisruptionBudget<'_>, change: &Change) -> Option<Move> {
         let name = &change.replica.service;
         state.spec.as_deref()?.services.get(name)?;
         let record = state.services.get(name)?;

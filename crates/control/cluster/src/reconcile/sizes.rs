@@ -7,7 +7,7 @@ use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
-use super::budget::Budget;
+use super::budget::DisruptionBudget;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
@@ -62,7 +62,7 @@ pub(super) fn due(
     let wanted = planner.desired_replicas().clone();
     let mut round = GrantRound {
         state,
-        budget: Budget::new(state, seen, &wanted, now),
+        budget: DisruptionBudget::new(state, seen, &wanted, now),
         planner,
         nodes: BTreeMap::new(),
         quotas: BTreeMap::new(),
@@ -97,7 +97,7 @@ pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
 /// One pass over all replicas with a pending resize.
 struct GrantRound<'a> {
     state: &'a State,
-    budget: Budget<'a>,
+    budget: DisruptionBudget<'a>,
     planner: &'a mut IncrementalPlanner,
     /// The remaining capacity of each node examined so far.
     nodes: BTreeMap<Name, Size>,

@@ -4,7 +4,7 @@ use icefield_spec::{ReplicaIndex, ServiceName};
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{Budget, DesiredReplicas, waits_for};
+use crate::reconcile::{DesiredReplicas, DisruptionBudget, waits_for};
 use crate::state::ServiceRecord;
 
 /// Returns the status of the last rollout of `service`; `None` if there is no such service.
@@ -41,7 +41,7 @@ pub(super) fn status_of(
         }
         _ => rollout.message.clone(),
     };
-    let mut budget = Budget::new(state, seen, wanted, seen.last_tick());
+    let mut budget = DisruptionBudget::new(state, seen, wanted, seen.last_tick());
     let queued = |index: &ReplicaIndex| QueuedRestart {
         index: *index,
         waits_for: budget.take(&[ReplicaId::new(name.clone(), *index)]).err(),

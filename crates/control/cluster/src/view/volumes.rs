@@ -5,7 +5,7 @@ use icefield_plan::VolumeId;
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{Budget, DesiredReplicas, check_cutover};
+use crate::reconcile::{DesiredReplicas, DisruptionBudget, check_cutover};
 use crate::state::{Usage, VolumeMove, VolumeRecord};
 
 /// Returns the copies of volumes on the nodes' own disks, by owner and key. Only the leader has observations, and knows the
@@ -35,7 +35,8 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
                 progress: seen.and_then(|seen| progress(seen, running, record.id)),
                 waits_for: seen.filter(|_| running.cutover.is_none()).and_then(|seen| {
                     let wanted = DesiredReplicas::default();
-                    check_cutover(state, &mut Budget::new(state, seen, &wanted, seen.last_tick()), running).err()
+                    check_cutover(state, &mut DisruptionBudget::new(state, seen, &wanted, seen.last_tick()), running)
+                        .err()
                 }),
             })
         } else {
