@@ -63,7 +63,7 @@ fn draining_a_database_requires_confirmation() {
     });
     environment.ok(["cluster", "silence", "service/db", "--for", "1h"]);
     let check = environment.run(["status", "db", "--check"]);
-    assert!(check.code == Some(1) && check.stdout.contains("service/db are silenced until"), "{check:#?}");
+    assert!(check.code == Some(3) && check.stdout.contains("service/db are silenced until"), "{check:#?}");
     environment.ok(["status", "web", "--check=page"]);
     assert_eq!(environment.run(["cluster", "silence", "--for", "48h"]).code, Some(1));
     environment.ok(["cluster", "silence", "service/db", "--for", "0s"]);

@@ -173,7 +173,8 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     fleet.assert_all("v3");
 
     let environment = &fleet.cluster.environment;
-    let status = environment.json(["rollout", "status", "base/std", "--json"]);
+    assert_eq!(environment.run(["rollout", "status", "base/std"]).code, Some(3));
+    let status = environment.json(["status", "--json"]);
     let base = &status["bases"][0];
     assert_eq!((&base["rollout"]["state"], &base["updated"]), (&"rolled-back".into(), &4.into()), "{status:#}");
     let history = environment.json(["node", "history", "n3", "--json"]);
@@ -215,8 +216,8 @@ fn a_node_rolls_back_on_request() {
     let wrong = fleet.cluster.environment.run(["node", "history", "n9"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("node n9 not found"), "{wrong:#?}");
     fleet.cluster.environment.ok(["rollout", "undo", "base/std"]);
-    fleet.cluster.until("all are back", &["rollout", "status", "base/std", "--json"], |answer| {
-        answer["bases"][0]["rollout"]["state"] == "rolled-back"
-    });
+    fleet
+        .cluster
+        .until("all are back", &["status", "--json"], |answer| answer["bases"][0]["rollout"]["state"] == "rolled-back");
     fleet.assert_all("v1");
 }

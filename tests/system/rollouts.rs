@@ -195,7 +195,7 @@ fn no_request_fails_during_a_surge_or_blue_green_rollout() {
         let history = environment.json(["rollout", "history", "web", "--json"]);
         let states: Vec<&Value> = history["rollouts"].as_array().unwrap().iter().map(|one| &one["state"]).collect();
         assert_eq!(states, ["rolled-back", "done"]);
-        assert_eq!(environment.run(["rollout", "status"]).code, Some(1));
+        assert_eq!(environment.run(["rollout", "status"]).code, Some(3));
         let again = environment.run(["rollout", "undo", "web"]);
         assert_eq!(again.code, Some(1), "{again:#?}");
         let nowhere = environment.run(["rollout", "undo", "web", "--to", "0123"]);

@@ -38,7 +38,7 @@ mod platforms {
         wait_for_three();
 
         two.power_off();
-        wait("icefield status | grep 'node two is lost'");
+        wait("icefield status > status; grep 'node two is lost' status; grep 'server two does not respond' status");
         two = install("two", "--rejoin");
         wait_for_three();
 

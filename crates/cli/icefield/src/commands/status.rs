@@ -19,7 +19,7 @@ pub(crate) struct StatusArgs {
     /// Redraw after every change, until Ctrl-C. With --json, print one line per change
     #[arg(short, long, conflicts_with_all = ["service", "on"])]
     watch: bool,
-    /// Exit with 1 if there is a condition, or with `--check=page` one of that severity
+    /// Exit with 3 if there is a condition, or with `--check=page` one of that severity
     #[arg(long, value_name = "SEVERITY", num_args = 0..=1, require_equals = true, default_missing_value = "ticket",
         value_parser = ["ticket", "page"], conflicts_with_all = ["watch", "on"])]
     check: Option<String>,

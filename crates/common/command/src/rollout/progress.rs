@@ -304,10 +304,10 @@ mod tests {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
         let rollout = status.services[0].rollout.as_mut().unwrap();
         rollout.phase = Some(RolloutPhase::Held);
-        rollout.message = "`icefield rollout promote web`".into();
+        rollout.awaits_promotion = true;
         let revision = Revision::of("spec");
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
-        status.services[0].rollout.as_mut().unwrap().message = "continuing after 5s".into();
+        status.services[0].rollout.as_mut().unwrap().awaits_promotion = false;
         assert!(matches!(progress(&status, &revision, false), Progress::Waiting(_)));
         status.services[0].rollout.as_mut().unwrap().paused = true;
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));

@@ -12,7 +12,7 @@ use crate::{ConditionKind, Line, Severity};
 pub struct NodeProblem {
     /// The kind, which decides the condition.
     pub kind: NodeProblemKind,
-    /// What is wrong, and the cause if that is known.
+    /// A description of the problem, with its cause if that is known.
     pub detail: Line,
 }
 

@@ -44,7 +44,7 @@ fn every_example_works() {
             }
             Some("store") => {
                 let rest = "replicas = 3, volumes = {\"data\": volume()}";
-                works(function.name, &format!("service(\"db\", run = exec([\"true\"]), {rest}, {})", function.example));
+                works(function.name, &format!("service(\"kv\", run = exec([\"true\"]), {rest}, {})", function.example));
             }
             Some(_) => {
                 let ports = "ports = {\"http\": dynamic(), \"redis\": dynamic(), \"pg\": dynamic()}";

@@ -16,7 +16,7 @@ mod platforms {
         };
         let filter = "chain in { type filter hook prerouting priority -500; udp dport 7705 ip length > 1400 drop; }";
         cluster.shell("two").run(&format!("nft 'table ip narrow {{ {filter}; }}'"));
-        status("grep 'node one: large packets to node two are lost.*network(mtu = 1280)' status");
+        status("grep 'node one: .*large packets to node two are lost.*network(mtu = 1280)' status");
 
         cluster.apply(&format!("network(mtu = 1280); {BOXES}"));
         status("! grep 'large packets' status");

@@ -165,19 +165,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     }
     let verb = if is_repeated { "be" } else { "become" };
     output::line(&format!("{place} will {verb} {roles} of {of}, as {name} at {address}:"))?;
-    if installation.rejoins {
-        let reason = if arguments.rejoin {
-            ", and stop the replicas that this cluster does not know"
-        } else {
-            ", because the node's certificate has expired"
-        };
-        output::line(&format!("{} rejoin{reason}", style("+").green()))?;
-    }
-    if replaced.node || replaced.server {
-        output::line(&format!("{} replace the lost machine {name}, and revoke its certificates", style("+").green()))?;
-    }
-    if installation.agent && is_public(*address) {
-        output::line(&format!("{} firewall the replicas' ports, because the address is public", style("+").green()))?;
+    for effect in arguments.side_effects(&installation, &replaced) {
+        output::line(&format!("{} {effect}", style("+").green()))?;
     }
     for step in &steps {
         output::line(&format!("{} {step}", style("+").green()))?;
@@ -240,6 +229,23 @@ struct Namesake {
 }
 
 impl InstallArgs {
+    /// Describes what an installation does besides its steps.
+    fn side_effects(&self, installation: &Installation, replaced: &Namesake) -> Vec<String> {
+        let mut effects = Vec::new();
+        if installation.rejoins && self.rejoin {
+            effects.push("rejoin, and stop the replicas that this cluster does not know".into());
+        } else if installation.rejoins {
+            effects.push("rejoin, because the node's certificate has expired".into());
+        }
+        if replaced.node || replaced.server {
+            effects.push(format!("replace the lost machine {}, and revoke its certificates", installation.name));
+        }
+        if installation.agent && is_public(installation.address) {
+            effects.push("firewall the replicas' ports, because the address is public".into());
+        }
+        effects
+    }
+
     /// Finds the members that have the name of a machine that is not one yet. Only `--rejoin` replaces them, and only if they are lost.
     fn replaced_namesake(
         &self,

@@ -28,7 +28,7 @@ pub(crate) struct RolloutArgs {
 enum RolloutCommand {
     /// Shows the progress of rollouts, and what they wait for
     ///
-    /// Exits with 1 if one of them has failed or was rolled back.
+    /// Exits with 3 if one of them has failed or was rolled back.
     Status {
         /// Show only this service, with its replicas, or this base: `base/NAME`
         #[arg(value_name = "SERVICE")]
