@@ -14,7 +14,8 @@ mod platforms {
             let script = format!("icefield status > status; {test} || {{ cat status; false; }}");
             wait_for(test, || cluster.shell("one").try_run(&script));
         };
-        let filter = "chain in { type filter hook prerouting priority -500; udp dport 7705 ip length > 1400 drop; }";
+        // Longer ones are batches of segmentation offload, which a real link would carry as single packets.
+        let filter = "chain in { type filter hook prerouting priority 0; udp dport 7705 ip length 1401-1500 drop; }";
         cluster.shell("two").run(&format!("nft 'table ip narrow {{ {filter}; }}'"));
         status("grep 'node one: .*large packets to node two are lost.*network(mtu = 1280)' status");
 
