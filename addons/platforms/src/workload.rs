@@ -275,6 +275,9 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
             "uses a secret, which is not available at compile time; pass the secret as a variable or a separate file"
                 .into()
         }
+        _ if references.iter().any(|reference| matches!(reference, template::Reference::SecretVersions(_))) => {
+            "uses the versions of a secret, which only an Icefield cluster keeps".into()
+        }
         [Ok(first), Ok(second)] if first == second => return first,
         [Ok(_), Ok(_)] => "differs per replica, but is rendered once for all of them; use variables instead".into(),
         [Err(error), _] | [_, Err(error)] => format!("cannot be rendered: {}", error.message),

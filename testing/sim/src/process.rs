@@ -144,6 +144,7 @@ impl Process {
             active: None,
             oversized_volume: None,
             needs_reload: false,
+            secret_versions: None,
             unit_failures: None,
             load_error: None,
             exit: self.exit,

@@ -329,6 +329,7 @@ impl Host {
                 active,
                 oversized_volume: None,
                 needs_reload: false,
+                secret_versions: None,
                 unit_failures: None,
                 load_error: None,
                 exit: None,

@@ -44,6 +44,18 @@ def host_of(name):
     """Returns a reference to the host name that `uses = [name]` gives a client. It is right in every namespace and branch."""
     return "${%s_HOST}" % name.upper().replace("-", "_")
 
+def password_of(name):
+    """Returns a struct for the password of a service, which accepts all its versions in use, so that a rotation fails no client.
+
+    `secret` is the secret, `version` refers to its version in a client's variables, and `versions` names them all in a template.
+    """
+    key = name.replace("-", "_") + "_password"
+    return struct(
+        secret = secret(name + "-password", generate = True),
+        version = "${ICEFIELD_VERSION_%s}" % key.upper(),
+        versions = "secret_versions." + key,
+    )
+
 def literal(text):
     """Protects `text` from the expansion of variables."""
     return text.replace("$", "$$")

@@ -373,7 +373,8 @@ def check_ready():
         if leader is None:
             raise NotReady("there is no primary")
         if leader == NAME:
-            return check_primary()
+            check_primary()
+            return script("update_passwords", timeout=PATIENCE)
         standbys = patroni("/primary", host=leader).get("replication", [])
     except NotReady:
         # A rollout replaces all unhealthy replicas at once, so the standbys must stay healthy during a failover.

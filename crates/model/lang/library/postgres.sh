@@ -101,30 +101,44 @@ initialize() {
 
 # Sets the passwords after each start, because the secrets may have changed, or the data may come from another service's backup.
 configure() {
-  sql <<'SQL'
+  passwords=$(cat "$FILE_PASSWORDS_JSON")
+  APP_PASSWORDS=$passwords sql <<'SQL'
 -- Standbys cannot connect before this has run.
 SET synchronous_commit = local;
 SET log_statement = none;
 SET log_min_duration_statement = -1;
 SET log_min_error_statement = panic;
 \getenv name APP_DATABASE
-\getenv password APP_PASSWORD
+\getenv passwords APP_PASSWORDS
 \getenv cluster_password CLUSTER_PASSWORD
 SELECT format('CREATE ROLE %I LOGIN', :'name') WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = :'name') \gexec
 SELECT format('CREATE DATABASE %1$I OWNER %1$I', :'name') WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = :'name') \gexec
-ALTER ROLE :"name" PASSWORD :'password';
+SELECT format('ALTER ROLE %I PASSWORD %L', :'name', :'passwords'::json -> -1 ->> 'value') \gexec
+-- A role whose version is out of use stays, because it may have sessions.
+SELECT
+  CASE WHEN rolcanlogin IS NULL THEN format('CREATE ROLE %1$I IN ROLE %2$I; ALTER ROLE %1$I SET role = %2$I', rolname, :'name') END,
+  format('ALTER ROLE %I %s PASSWORD %L', rolname, CASE WHEN value IS NULL THEN 'NOLOGIN' ELSE 'LOGIN' END, value)
+FROM (SELECT :'name' || '_v' || version AS rolname, value FROM json_to_recordset(:'passwords') AS (version text, value text)) AS wanted
+FULL JOIN (SELECT rolname::text, rolcanlogin FROM pg_roles WHERE rolname ~ ('^' || :'name' || '_v[0-9]+$')) AS present USING (rolname) \gexec
 \if :{?cluster_password}
   ALTER ROLE postgres PASSWORD :'cluster_password';
 \else
   ALTER ROLE postgres PASSWORD NULL;
 \endif
 SQL
+  echo "$passwords" >/tmp/passwords.json
+}
+
+# Clients get a new password once the health check has passed with it.
+update_passwords() {
+  [ "$(cat "$FILE_PASSWORDS_JSON")" = "$(cat /tmp/passwords.json)" ] || configure
 }
 
 check() {
   # A failed health check is reported with its stderr.
   pg_isready --host 127.0.0.1 >&2
   commit local
+  update_passwords
 }
 
 sql() {

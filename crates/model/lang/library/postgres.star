@@ -1,6 +1,6 @@
 # postgres(): a PostgreSQL server, or three with automatic failover.
 
-load("common.star", "data_volume", "declare", "host_of", "literal", "program", "reject_settings")
+load("common.star", "data_volume", "declare", "host_of", "literal", "password_of", "program", "reject_settings")
 
 _IMAGE = "docker.io/library/postgres:17-bookworm"
 
@@ -42,9 +42,9 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     version = None if package else _official_version(image)
     if idle and replicas != 1:
         fail("postgres() with idle needs replicas = 1")
-    if database in ["", "postgres"] or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
-        fail("invalid database name %r: use a-z, 0-9 and '_', and another name than \"postgres\"" % database)
-    password = secret(name + "-password", generate = True)
+    if database in ["", "postgres"] or len(database) > 50 or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
+        fail("invalid database name %r: use up to 50 of a-z, 0-9 and '_', and another name than \"postgres\"" % database)
+    password = password_of(name)
     settings = {"hba_file": "/etc/pg_hba.conf", "unix_socket_directories": "/tmp"} | settings
     base_backup = dump(["sh", "$FILE_POSTGRES_SH", "backup"], format = "tar")
     common = dict(
@@ -52,10 +52,11 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         files = [
             file("/postgres.sh", content = text_file("postgres.sh")),
             file("/etc/pg_hba.conf", content = _HBA),
+            file("/passwords.json", content = template("{{ %s | tojson }}" % password.versions)),
             # PostgreSQL needs a name for its user, which not every image has under this ID.
             file("/etc/passwd", content = "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"),
         ],
-        env = {"PGDATA": "$VOLUME_DATA/pgdata", "PGHOST": "/tmp", "APP_DATABASE": database, "APP_PASSWORD": password},
+        env = {"PGDATA": "$VOLUME_DATA/pgdata", "PGHOST": "/tmp", "APP_DATABASE": database},
         volumes = data_volume(size, backup, dump = base_backup),
         store = store(replicas = [replicas], immutable = {"database": database} | ({"major version": version} if version else {})),
         ports = {"sql": 5432},
@@ -73,8 +74,11 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     own = _single(image, package, settings) if replicas == 1 else _replicated(name, image, package, settings, common)
     declare(name, common | own, options)
     host = host_of(name)
-    url = format_secret("postgresql://%s:{}@%s:5432/%s" % (database, host, database), password)
-    return struct(name = name, url = url, host = host, port = "5432", user = database, password = password, database = database)
+
+    # A role has only one password, so each version has a role of its own, which acts as the owner of the database.
+    user = "%s_v%s" % (database, password.version)
+    url = format_secret("postgresql://%s:{}@%s:5432/%s" % (user, host, database), password.secret)
+    return struct(name = name, url = url, host = host, port = "5432", user = user, password = password.secret, database = database)
 
 def _official_version(image):
     """Returns the major version in a reference like "postgres:17.2-bookworm", and None for any other image."""

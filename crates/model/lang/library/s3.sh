@@ -1,10 +1,37 @@
-# Starts the SeaweedFS of s3_store(), and creates its bucket.
+# Starts, configures and checks the SeaweedFS of s3_store(). The first argument names a function.
 # shellcheck shell=sh
 set -eu
 
+serve() {
+  {
+    until configure; do sleep 1; done
+    touch /tmp/ready
+  } &
+
+  # The official image has a filer.toml that keeps the metadata outside of the volume. One in the working directory takes precedence.
+  cd /tmp
+  printf '[leveldb2]\nenabled = true\ndir = "%s/filer"\n' "$VOLUME_DATA" >filer.toml
+
+  # The gateway's gRPC port would let any client add credentials. It cannot be disabled or bound separately, and one gateway does not need
+  # it. With mutual TLS and no certificates, no handshake succeeds.
+  export WEED_GRPC_CA=/dev/null WEED_GRPC_S3_CERT=/dev/null WEED_GRPC_S3_KEY=/dev/null
+
+  # Without any key, the gateway would admit everybody. Nobody knows this one.
+  AWS_SECRET_ACCESS_KEY=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
+  export AWS_ACCESS_KEY_ID=nobody AWS_SECRET_ACCESS_KEY
+
+  # Only the S3 gateway authenticates its clients, so the other components listen on loopback.
+  exec weed -logtostderr server -dir="$VOLUME_DATA" -ip=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=1024 \
+    -volume.max=10000 -volume.preStopSeconds=0 -s3 -s3.ip.bind=0.0.0.0 -s3.port.iceberg=0
+}
+
+shell() {
+  echo "$1" | weed shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888
+}
+
 # `weed shell` exits with 0 even if its command fails, so this looks at the output. Arguments: a command, and text to expect.
 responds() {
-  case $(echo "$1" | weed shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888 2>&1) in
+  case $(shell "$1" 2>&1) in
     *"$2"*) ;;
     *) return 1 ;;
   esac
@@ -17,19 +44,20 @@ configure() {
     { responds s3.bucket.list "$(printf ' %s\t' "$BUCKET")" || responds "s3.bucket.create -name=$BUCKET" 'created bucket'; }
 }
 
-{
-  until configure; do sleep 1; done
-  touch /tmp/ready
-} &
+# Clients get a new key once this has passed with it. A static configuration file could not revoke an old one.
+check() {
+  [ -e /tmp/ready ]
+  keys=$(cat "$FILE_KEYS")
+  if [ "$keys" = "$(cat /tmp/keys 2>/dev/null)" ]; then return; fi
+  echo "$keys" | while read -r key secret; do
+    responds "s3.configure -user=$key -access_key=$key -secret_key='$secret' -actions=Admin -apply" '"credentials"'
+  done
+  for file in $(shell 'fs.ls /etc/iam/identities' 2>/dev/null); do
+    key=${file%.json}
+    case $key in admin-v*) ;; *) continue ;; esac
+    case $keys in *"$key "*) ;; *) responds "s3.configure -user=$key -delete -apply" '"credentials"' ;; esac
+  done
+  echo "$keys" >/tmp/keys
+}
 
-# The official image has a filer.toml that keeps the metadata outside of the volume. One in the working directory takes precedence.
-cd /tmp
-printf '[leveldb2]\nenabled = true\ndir = "%s/filer"\n' "$VOLUME_DATA" >filer.toml
-
-# The gateway's gRPC port would let any client add credentials. It cannot be disabled or bound separately, and one gateway does not need it.
-# With mutual TLS and no certificates, no handshake succeeds.
-export WEED_GRPC_CA=/dev/null WEED_GRPC_S3_CERT=/dev/null WEED_GRPC_S3_KEY=/dev/null
-
-# Only the S3 gateway authenticates its clients, so the other components listen on loopback.
-exec weed -logtostderr server -dir="$VOLUME_DATA" -ip=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=1024 \
-  -volume.max=10000 -volume.preStopSeconds=0 -s3 -s3.ip.bind=0.0.0.0 -s3.port.iceberg=0
+"$@"

@@ -87,6 +87,7 @@ pub fn node_config<'a>(
             ports: BTreeMap::clone(&assignment.ports),
             volumes: BTreeMap::new(),
             lineage: None,
+            secret_versions: BTreeMap::new(),
             restart: 0,
             uses,
             size: None,

@@ -32,6 +32,8 @@ pub use network::{
     InvalidWireguardKey, NetworkNode, NetworkReplica, NetworkService, NodeLink, NodeNetwork, Peer, PeerPath,
     ReplicaPort, WireguardKey,
 };
-pub use node_config::{NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit};
+pub use node_config::{
+    NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, SecretVersions,
+};
 pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};
 pub use volume_owner::{InvalidVolumeOwner, VolumeOwner};

@@ -147,6 +147,9 @@ pub struct PlannedReplica {
     /// The replica's place in its store. A change restarts nothing: the next process gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<icefield_spec::Lineage>,
+    /// The versions in use of the unit's live secrets. A change restarts nothing: its files are rendered again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_versions: SecretVersions,
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
@@ -157,6 +160,9 @@ pub struct PlannedReplica {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Size>,
 }
+
+/// Versions of secrets, by the secrets' names.
+pub type SecretVersions = BTreeMap<Name, BTreeSet<SecretVersion>>;
 
 fn is_zero(number: &u64) -> bool {
     *number == 0
@@ -178,6 +184,15 @@ impl NodeConfig {
     /// Returns the unit of `replica`, if the replica is in the config.
     pub fn unit(&self, replica: &ReplicaId) -> Option<&PlannedUnit> {
         self.units.get(&self.replicas.get(replica)?.revision)
+    }
+
+    /// Returns the versions of secrets that the node needs. They are all that its agent may fetch.
+    pub fn secrets(&self) -> BTreeSet<SecretVersion> {
+        let of_units = self.units.values().map(|planned| &planned.unit.secrets);
+        let of_sinks = self.log_sinks.values().map(|sink| &sink.secrets);
+        let of_gateways = self.gateways.values().map(|planned| &planned.secrets);
+        let live = self.replicas.values().flat_map(|replica| replica.secret_versions.values().flatten());
+        of_units.chain(of_sinks).chain(of_gateways).flat_map(BTreeMap::values).chain(live).copied().collect()
     }
 
     /// Returns the replicas that have volumes of any kind.

@@ -10,6 +10,7 @@
 //! | `volumes.data` | the path of the replica's volume "data" |
 //! | `env.NAME` | the replica's environment variable, unless it is a secret |
 //! | `secrets.db_password` | the secret "db-password" |
+//! | `secret_versions.db_password` | each version of that secret that is in use, oldest first, with the fields `version` and `value` |
 //! | `endpoints.api.http` | the endpoints of port "http" of each healthy replica of the service "api" |
 //! | `endpoints.bank.api.http` | the same of the service "api" of the namespace "bank" |
 //!
@@ -22,7 +23,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{FileContent, Name, Problem, Problems, ReplicaContext, ReplicaIndex, ServiceRef, Spec, Unit};
+use crate::{
+    FileContent, Name, Problem, Problems, ReplicaContext, ReplicaIndex, SecretVersion, ServiceRef, Spec, Unit,
+};
 
 /// Something that a template refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -36,6 +39,9 @@ pub enum Reference {
     Env(String),
     /// A secret.
     Secret(Name),
+    /// The versions of a secret that are in use. They change without a new revision.
+    #[serde(rename = "secret_versions")]
+    SecretVersions(Name),
     /// A port of another service's replicas.
     Endpoints {
         /// The service whose endpoints the template references.
@@ -72,6 +78,8 @@ pub struct TemplateData {
     pub env: BTreeMap<String, String>,
     /// The values of secrets.
     pub secrets: BTreeMap<Name, String>,
+    /// The values of the versions in use of secrets.
+    pub secret_versions: BTreeMap<Name, BTreeMap<SecretVersion, String>>,
     /// The replicas of other services.
     pub endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
 }

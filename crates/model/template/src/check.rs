@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::template::{Peer, Reference, STRING_VARIABLES, TemplateData, TemplateError};
-use icefield_spec::{Name, Problems, ReplicaIndex, Spec};
+use icefield_spec::{Name, Problems, ReplicaIndex, SecretVersion, Spec};
 
 use crate::{convert_error, references, render_template};
 
@@ -45,6 +45,10 @@ fn sample_data(references: &[Reference], env: &BTreeMap<String, String>, peers: 
             }
             Reference::Secret(secret) => {
                 data.secrets.insert(secret.clone(), "secret".into());
+            }
+            Reference::SecretVersions(secret) => {
+                let versions = [1, 2].map(|number| (SecretVersion::new(number), "secret".into()));
+                data.secret_versions.insert(secret.clone(), versions.into());
             }
             Reference::Endpoints { service, port } => {
                 let all = data.endpoints.entry(service.clone()).or_insert_with(|| {

@@ -7,11 +7,12 @@ use super::nesting::check_nesting;
 use super::{NAME, RAW_HINT, convert_error, environment};
 
 /// The names that stand for maps, each with an example of its use.
-const MAPS: [(&str, &str); 6] = [
+const MAPS: [(&str, &str); 7] = [
     ("endpoint", "endpoint.http"),
     ("endpoints", "endpoints.api.http"),
     ("env", "env.NAME"),
     ("ports", "ports.http"),
+    ("secret_versions", "secret_versions.db_password"),
     ("secrets", "secrets.db_password"),
     ("volumes", "volumes.data"),
 ];
@@ -74,9 +75,10 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
         ["index"] => Ok(None),
         [text] if STRING_VARIABLES.contains(&text) => Ok(None),
         ["env", variable] => Ok(Some(Reference::Env(variable.to_owned()))),
-        [kind @ ("endpoint" | "ports" | "volumes" | "secrets"), text] => match (kind, name(text)) {
+        [kind @ ("endpoint" | "ports" | "volumes" | "secrets" | "secret_versions"), text] => match (kind, name(text)) {
             ("endpoint" | "ports", Some(port)) => Ok(Some(Reference::Port(port))),
             ("volumes", Some(volume)) => Ok(Some(Reference::Volume(volume))),
+            ("secret_versions", Some(secret)) => Ok(Some(Reference::SecretVersions(secret))),
             (_, Some(secret)) => Ok(Some(Reference::Secret(secret))),
             (_, None) => fail(format!("invalid name \"{text}\""), None),
         },

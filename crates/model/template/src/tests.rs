@@ -27,6 +27,12 @@ fn data() -> TemplateData {
         volumes: BTreeMap::from([(name("data"), "/v/data".into())]),
         env: BTreeMap::from([("MODE".into(), "fast".into())]),
         secrets: BTreeMap::from([(name("db-password"), "hunter2".into())]),
+        secret_versions: BTreeMap::from([(
+            name("key"),
+            [(9, "old"), (10, "new")]
+                .map(|(number, text)| (icefield_spec::SecretVersion::new(number), text.into()))
+                .into(),
+        )]),
         endpoints: BTreeMap::from([
             (name("api").into(), vec![peer(0, "10.0.0.1"), peer(1, "::1")]),
             (name("db").into(), vec![]),
@@ -49,6 +55,13 @@ fn renders_all_that_a_replica_has() {
          10.0.0.1:7000,[::1]:7000\n"
     );
     assert_eq!(references(template).unwrap().len(), 6);
+}
+
+#[test]
+fn the_versions_of_a_secret_are_listed_oldest_first() {
+    let template = "{{ secret_versions.key | tojson }}";
+    assert_eq!(render(template, &data()).unwrap(), r#"[{"value":"old","version":9},{"value":"new","version":10}]"#);
+    assert_eq!(references(template).unwrap(), [Reference::SecretVersions(name("key"))]);
 }
 
 #[test]

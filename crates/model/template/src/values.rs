@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use icefield_spec::template::{Peer, TemplateData};
-use icefield_spec::{Name, ServiceRef};
+use icefield_spec::{Name, SecretVersion, ServiceRef};
 use minijinja::value::{Object, ObjectRepr, Value};
 
 /// Returns the map of all names that a template can use.
@@ -20,10 +20,15 @@ pub(super) fn values(data: &TemplateData) -> Value {
     all.insert("ports".into(), map(&data.ports, |port| Value::from(*port)));
     all.insert("volumes".into(), map(&data.volumes, |path| Value::from(path.as_str())));
     all.insert("secrets".into(), map(&data.secrets, |secret| Value::from(secret.as_str())));
+    all.insert("secret_versions".into(), map(&data.secret_versions, versions));
     all.insert("endpoints".into(), endpoints(&data.endpoints));
     let env = data.env.iter().map(|(name, text)| (name.clone(), Value::from(text.as_str())));
     all.insert("env".into(), Value::from_iter(env));
     Value::from_iter(all)
+}
+
+fn versions(all: &BTreeMap<SecretVersion, String>) -> Value {
+    all.iter().map(|(version, value)| minijinja::context! { version => version.get(), value }).collect()
 }
 
 /// Returns a map in which every `-` of a name is written as `_`.

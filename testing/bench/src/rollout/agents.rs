@@ -186,6 +186,7 @@ impl SimulatedProcess {
             active: None,
             oversized_volume: None,
             needs_reload: false,
+            secret_versions: None,
             unit_failures: None,
             load_error: None,
             exit: None,

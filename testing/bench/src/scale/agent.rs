@@ -309,6 +309,7 @@ impl Agent {
             active: None,
             oversized_volume: None,
             needs_reload: false,
+            secret_versions: None,
             unit_failures: None,
             load_error: None,
             exit: None,

@@ -33,6 +33,7 @@ pub(crate) fn report(text: &str, version: &str, state: ReplicaState, since: u64)
         active: None,
         oversized_volume: None,
         needs_reload: false,
+        secret_versions: None,
         unit_failures: None,
         load_error: None,
         exit: None,

@@ -52,6 +52,7 @@ mod tests {
             active: None,
             oversized_volume: None,
             needs_reload: false,
+            secret_versions: None,
             unit_failures: None,
             load_error: None,
             exit: None,

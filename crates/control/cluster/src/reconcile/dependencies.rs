@@ -1,7 +1,9 @@
 use icefield_api::{RolloutState, RunOutcome};
-use icefield_spec::{Dependency, ServiceName};
+use icefield_placement::ReplicaId;
+use icefield_spec::{Dependency, Revision, ServiceName, Unit};
 
 use crate::State;
+use crate::observe::{Observations, is_healthy};
 
 /// A dependency that is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +41,32 @@ pub(crate) fn unmet(state: &State, after: &[Dependency]) -> Option<UnmetDependen
         }
     }
     waits.map(UnmetDependency::Waits)
+}
+
+/// Returns a healthy replica of a service that `user` uses, if it does not accept the current versions of a secret of `unit` yet. Other
+/// replicas read them when they start.
+pub(super) fn unaccepted_secret(
+    state: &State,
+    seen: &Observations,
+    user: &ServiceName,
+    unit: &Unit,
+) -> Option<UnmetDependency> {
+    let spec = state.spec.as_deref()?;
+    let used = unit.peers().into_iter().filter_map(|used| spec.find_service(&used, user.namespace()).ok());
+    used.filter(|name| name.namespace() == user.namespace()).find_map(|name| {
+        let record = state.services.get(name)?;
+        record.units.iter().find_map(|(revision, planned)| {
+            let secret = planned.unit.live_secrets().find(|secret| unit.secrets.contains_key(*secret))?;
+            let current = Revision::of(&state.live_versions(name, &planned.unit));
+            state.placed.placement().service(name.as_str()).find_map(|(index, assignment)| {
+                let replica = ReplicaId::new(name.clone(), index);
+                state.nodes.get(&assignment.node).filter(|node| !node.lost)?;
+                let report = seen.report(assignment.node.as_str(), &replica)?;
+                (report.revision == *revision && is_healthy(report) && report.secret_versions != Some(current))
+                    .then(|| UnmetDependency::Waits(format!("{replica} to accept the new version of {secret}")))
+            })
+        })
+    })
 }
 
 /// Checks a service, which is ready when the rollout to its declared revision is done.

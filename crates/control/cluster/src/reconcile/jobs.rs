@@ -2,7 +2,7 @@ use icefield_api::{AttemptOutcome, JobRun, ReplicaState, RunCause};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Job, Millis, Schedule, ServiceName, Timestamp};
 
-use super::dependencies::{UnmetDependency, unmet};
+use super::dependencies::{UnmetDependency, unaccepted_secret, unmet};
 use super::on_demand::{DEPENDENCY_TIMEOUT, uses_waking_service};
 use crate::observe::Observations;
 use crate::state::{JobRecord, JobStep};
@@ -148,7 +148,8 @@ impl JobView<'_> {
             || next_attempt_at(self.job, run) > self.now
             || run.started.is_none() && unmet(self.state, &self.job.after).is_some()
             || self.now - run.requested < DEPENDENCY_TIMEOUT
-                && uses_waking_service(self.state, self.seen, self.name, &self.job.unit)
+                && (uses_waking_service(self.state, self.seen, self.name, &self.job.unit)
+                    || unaccepted_secret(self.state, self.seen, self.name, &self.job.unit).is_some())
             || self.state.holders.of_service(self.name).next().is_some()
             || self.state.placed.has_service(self.name.as_str());
         (!waits).then_some(JobStep::Attempt { run: run.number })

@@ -9,10 +9,7 @@ use crate::state::{SecretId, Version};
 /// Returns the secrets that the config of `node` references, by version. Its agent gets these and no others.
 pub fn secrets_of<'s>(state: &'s State, node: &Name) -> BTreeMap<SecretVersion, (&'s SecretId, &'s Version)> {
     let Some(generation) = state.node_config(node) else { return BTreeMap::new() };
-    let units = generation.config.units.values().map(|planned| &planned.unit.secrets);
-    let sinks = generation.config.log_sinks.values().map(|sink| &sink.secrets);
-    let gateways = generation.config.gateways.values().map(|planned| &planned.secrets);
-    let numbers = units.chain(sinks).chain(gateways).flat_map(|secrets| secrets.values().copied());
+    let numbers = generation.config.secrets().into_iter();
     numbers.filter_map(|number| Some((number, state.secrets.version(number)?))).collect()
 }
 

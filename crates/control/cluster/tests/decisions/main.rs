@@ -22,6 +22,7 @@ mod health;
 mod jobs;
 mod large;
 mod leases;
+mod passwords;
 mod process;
 mod rebalance;
 mod reservations;

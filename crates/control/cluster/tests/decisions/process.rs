@@ -34,6 +34,7 @@ pub(crate) struct Process {
     /// True while it cannot become healthy, because its store has no active member to copy from.
     pub(crate) is_joining: bool,
     pub(crate) needs_reload: bool,
+    pub(crate) secret_versions: Option<Revision>,
 }
 
 impl Process {
@@ -56,6 +57,7 @@ impl Process {
             active: unit.active.as_ref().map(|_| false),
             is_joining: false,
             needs_reload: false,
+            secret_versions: None,
         }
     }
 
@@ -140,6 +142,7 @@ impl Process {
             active: self.active,
             oversized_volume: None,
             needs_reload: self.needs_reload,
+            secret_versions: self.secret_versions,
             unit_failures: self.version.split_once("-unit-").map(|(_, state)| {
                 let units = |wanted| if state == wanted { "dump.service" } else { "" }.into();
                 Box::new(UnitFailures { failed: units("failed"), restarting: units("restarting") })

@@ -279,6 +279,10 @@ pub struct ReplicaReport {
     /// True if a file with `reload = restart()` has changed since its process started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_reload: bool,
+    /// The hash of the [`icefield_plan::PlannedReplica::secret_versions`] that its process accepts: they are in its files, and it has
+    /// passed a health check since. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_versions: Option<Revision>,
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,

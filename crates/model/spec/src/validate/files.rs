@@ -110,7 +110,11 @@ impl<'a> Check<'a> {
                     _ => return,
                 },
             },
-            Reference::Port(_) | Reference::Volume(_) | Reference::Env(_) | Reference::Secret(_) => return,
+            Reference::Port(_)
+            | Reference::Volume(_)
+            | Reference::Env(_)
+            | Reference::Secret(_)
+            | Reference::SecretVersions(_) => return,
         };
         self.report(at, message).help = help;
     }

@@ -152,6 +152,23 @@ impl JsonSchema for FileMode {
 impl ConfigFile {
     /// Returns the secrets whose values the file contains.
     pub fn secrets(&self) -> BTreeSet<Name> {
+        self.pinned_secrets().into_iter().chain(self.live_secrets().cloned()).collect()
+    }
+
+    /// Returns the secrets of which the file contains all versions in use. A new version changes the file of a running replica.
+    pub fn live_secrets(&self) -> impl Iterator<Item = &Name> {
+        let references = match &self.content {
+            FileContent::Template { references, .. } => references.as_slice(),
+            FileContent::Text { .. } | FileContent::Secret { .. } => &[],
+        };
+        references.iter().filter_map(|reference| match reference {
+            template::Reference::SecretVersions(secret) => Some(secret),
+            _ => None,
+        })
+    }
+
+    /// Returns the secrets of which the file contains one version. A new version makes a new revision.
+    pub fn pinned_secrets(&self) -> BTreeSet<Name> {
         match &self.content {
             FileContent::Text { .. } => BTreeSet::new(),
             FileContent::Secret { secret } => BTreeSet::from([secret.clone()]),

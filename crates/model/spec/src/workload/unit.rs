@@ -219,7 +219,17 @@ impl Unit {
 
     /// Returns the names of the secrets that the unit uses.
     pub fn secret_names(&self) -> BTreeSet<Name> {
-        let of_files = self.files.values().flat_map(ConfigFile::secrets);
+        self.pinned_secrets().into_iter().chain(self.live_secrets().cloned()).collect()
+    }
+
+    /// Returns the secrets whose versions reach running replicas; see [`ConfigFile::live_secrets`]. A name may repeat.
+    pub fn live_secrets(&self) -> impl Iterator<Item = &Name> {
+        self.files.values().flat_map(ConfigFile::live_secrets)
+    }
+
+    /// Returns the secrets whose versions are part of the revision, in [`Self::secrets`].
+    pub fn pinned_secrets(&self) -> BTreeSet<Name> {
+        let of_files = self.files.values().flat_map(ConfigFile::pinned_secrets);
         self.secret_variables().map(|(_, secret)| secret.clone()).chain(of_files).collect()
     }
 

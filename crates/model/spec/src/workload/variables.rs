@@ -93,6 +93,11 @@ fn volume_variable(volume: &Name) -> String {
     format!("VOLUME_{}", volume.to_env_name())
 }
 
+/// Returns the name of the variable with the version of a secret: `ICEFIELD_VERSION_DB_PASSWORD` for `db-password`.
+fn version_variable(secret: &Name) -> String {
+    format!("ICEFIELD_VERSION_{}", secret.to_env_name())
+}
+
 /// Returns the name of the variable for a file: `FILE_CONF_APP_TOML` for `conf/app.toml`.
 pub fn file_variable(path: &str) -> String {
     let word = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
@@ -123,6 +128,7 @@ impl Unit {
         let fixed = fixed.chain(matches!(self.run, Run::Package { .. }).then(|| PACKAGE.to_owned()));
         let fixed = fixed.chain(self.run.is_sandboxed().then(|| IP.to_owned()));
         let fixed = fixed.chain(self.store.iter().flat_map(|_| OF_STORES.map(str::to_owned)));
+        let fixed = fixed.chain(self.pinned_secrets().into_iter().map(|secret| version_variable(&secret)));
         let own = self.ports.keys().map(port_variable).chain(self.volumes.keys().map(volume_variable));
         fixed.chain(own).chain(self.files.keys().map(|path| file_variable(path))).collect()
     }
@@ -156,6 +162,7 @@ pub fn replica_variables(
         given
             .extend(OF_STORES.map(str::to_owned).into_iter().zip([number.to_string(), membership.as_str().to_owned()]));
     }
+    given.extend(unit.secrets.iter().map(|(secret, version)| (version_variable(secret), version.to_string())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {

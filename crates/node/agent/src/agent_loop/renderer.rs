@@ -3,12 +3,11 @@ use std::sync::Arc;
 
 use icefield_plan::ReplicaId;
 use icefield_runtime::launch::Incarnation;
-use icefield_spec::Revision;
 use icefield_worker::TemplateWorker;
 use tokio::sync::Semaphore;
 
 use super::{AgentEvent, Tasks};
-use crate::files::{FileDrafts, FileError, RenderedFile};
+use crate::files::{FileDrafts, FileError, RenderedFile, TemplateRevision};
 
 /// Renders the templates of replicas in the background.
 pub(super) struct Renderer {
@@ -36,7 +35,7 @@ pub(crate) struct RenderedFiles {
     pub(super) id: ReplicaId,
     pub(super) purpose: RenderPurpose,
     /// The revision of the templates and their data.
-    pub(super) template_revision: Revision,
+    pub(super) template_revision: TemplateRevision,
     pub(super) files: Result<Vec<RenderedFile>, FileError>,
 }
 

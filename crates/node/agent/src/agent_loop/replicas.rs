@@ -4,13 +4,13 @@ use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
 use icefield_runtime::StartError;
 use icefield_runtime::launch::{Incarnation, Outcome};
-use icefield_spec::{Port, Revision};
+use icefield_spec::Port;
 use tokio::time::Instant;
 
 use super::renderer::RenderPurpose;
 use super::{AgentEvent, AgentLoop, HealthCheckEvent, watch_memory};
 use crate::core::{CheckResult, Event};
-use crate::files::RenderedFile;
+use crate::files::{RenderedFile, TemplateRevision};
 use crate::replica::{RunEvent, TaggedRunEvent, used_ports_from};
 
 impl AgentLoop {
@@ -35,7 +35,7 @@ impl AgentLoop {
         id: &ReplicaId,
         incarnation: Incarnation,
         files: &[RenderedFile],
-        template_revision: Option<Revision>,
+        template_revision: Option<TemplateRevision>,
     ) -> Result<(), StartError> {
         let node_config =
             self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
@@ -142,7 +142,8 @@ impl AgentLoop {
         else {
             return None;
         };
-        self.runs.get_by_run_id(id, *run).filter(|run| run.unit_failures == *unit_failures)?;
+        let run = self.runs.get_by_run_id(id, *run).filter(|run| run.unit_failures == *unit_failures)?;
+        (run.live_secrets.accepted == run.rendered_secrets()).then_some(())?;
         Some(self.monotonic_epoch + self.state.record_repeat_pass(id, *kind, health, self.now())?)
     }
 
@@ -151,6 +152,7 @@ impl AgentLoop {
         if let Some(run) = self.runs.get_by_run_id(&id, run) {
             if kind == crate::core::CheckKind::Readiness {
                 run.unit_failures = unit_failures;
+                run.on_readiness_check(result == CheckResult::Passed);
             }
             self.state.on_event(&id, Event::Checked { kind, result, health }, self.now());
         }

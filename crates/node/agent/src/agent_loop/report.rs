@@ -23,6 +23,10 @@ impl AgentLoop {
             report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             let running = self.runs.get(&report.replica).filter(|run| run.process.is_some());
             report.unit_failures = running.and_then(|run| run.unit_failures.clone());
+            report.secret_versions = running.and_then(|run| {
+                let planned = self.generation.node_config()?.unit(&report.replica)?;
+                if planned.unit.health.is_some() { run.live_secrets.accepted } else { run.rendered_secrets() }
+            });
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
             // The report carries the number of a quarantined generation, although the processes are those of an earlier one.
             if report.state == ReplicaState::Healthy

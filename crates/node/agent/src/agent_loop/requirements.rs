@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::Nix;
-use icefield_plan::{NodeConfig, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::data::{DataDir, is_under_pressure};
 use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
@@ -78,7 +78,7 @@ impl Requirements {
             {
                 self.preparing.push(id.clone());
             }
-            let reason = self.blocked_reason(id, &planned.unit, &node_config.system);
+            let reason = self.blocked_reason(id, replica, &planned.unit, &node_config.system);
             let reason = reason.or_else(|| self.gateway_wait_reason(id, node_config));
             if let Some(reason) = reason.or_else(|| self.preparations.blocked_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
@@ -100,14 +100,15 @@ impl Requirements {
     }
 
     /// Returns what a replica of `unit` waits for, if it cannot start yet.
-    fn blocked_reason(&self, id: &ReplicaId, unit: &Unit, system: &str) -> Option<String> {
+    fn blocked_reason(&self, id: &ReplicaId, replica: &PlannedReplica, unit: &Unit, system: &str) -> Option<String> {
         if let Some(reason) = self.closures.blocked_reason(unit, system) {
             return Some(reason);
         }
         if unit.files.is_empty() && unit.secret_variables().next().is_none() {
             return None;
         }
-        if let Err(error) = self.secrets.values_for(unit) {
+        if let Err(error) = self.secrets.values_for(unit).and(self.secrets.live_values(unit, &replica.secret_versions))
+        {
             return Some(error.to_string());
         }
         let mut services = unit.files.values().flat_map(|file| file.peers());

@@ -13,12 +13,13 @@ use icefield_runtime::driver::driver_of;
 use icefield_runtime::launch::{LaunchSpec, renew_private_tmp};
 use icefield_runtime::process::Process;
 use icefield_runtime::time::{Uptime, unix_time};
-use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
+use icefield_spec::{Health, Millis, NixosContainer, Probe};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, HealthCheckEvent, Tasks};
 use crate::backups::capture::{Activity, VolumeGate};
 use crate::core::{CheckKind, CheckResult, NodeState};
+use crate::files::TemplateRevision;
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{
     Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
@@ -196,12 +197,12 @@ impl Runs {
         node_config: &NodeConfig,
         spec: LaunchSpec,
         dirs: ReplicaDir,
-        template_revision: Option<Revision>,
+        template_revision: Option<TemplateRevision>,
         tasks: &mut Tasks,
     ) {
         let spec = Arc::new(spec);
         let mut run = Run::new(Arc::clone(&spec), dirs.clone());
-        run.template_revision = template_revision;
+        run.start_with(template_revision);
         let before = self.runs.get(&spec.replica).and_then(|run| run.spec.units.clone());
         if let (None, Some(before)) = (&spec.units, &before) {
             before.uninstall();

@@ -180,6 +180,7 @@ impl NodeState {
                 oversized_volume: None,
                 unit_failures: None,
                 needs_reload: replica.needs_reload,
+                secret_versions: None,
                 load_error: None,
                 message: waiting_reason
                     .or_else(|| messages.get(id))

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use icefield_api::SecretValue;
-use icefield_plan::Endpoint;
+use icefield_plan::{Endpoint, SecretVersions};
 use icefield_runtime::StartError;
 use icefield_runtime::data::{DataDir, record};
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
@@ -12,11 +12,22 @@ use icefield_spec::{
 use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
+use crate::secrets::LiveSecrets;
 
 /// The inputs for rendering files, besides the unit and the replica.
 pub(crate) struct FileData<'a> {
     pub(crate) secrets: &'a BTreeMap<Name, SecretValue>,
+    pub(crate) live_secrets: LiveSecrets,
     pub(crate) endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
+}
+
+/// The hashes of what a replica's templates are rendered from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TemplateRevision {
+    /// That of the templates and all their data. If it is unchanged, so are the rendered texts.
+    all: Revision,
+    /// That of the versions of live secrets, if there are any.
+    pub(crate) secret_versions: Option<Revision>,
 }
 
 /// True if any file of a unit contains a secret. Then all of its files are kept in memory.
@@ -105,10 +116,14 @@ impl FileDrafts {
         !self.templates.is_empty()
     }
 
-    /// Returns a hash of the templates and their data. If it is unchanged, so are the rendered texts.
-    pub(crate) fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> TemplateRevision {
         let templates: Vec<&str> = self.templates.iter().map(|template| template.text.as_str()).collect();
-        Revision::of(&(&self.data, templates))
+        let live = self.data.secret_versions.iter();
+        let versions: SecretVersions = live.map(|(name, all)| (name.clone(), all.keys().copied().collect())).collect();
+        TemplateRevision {
+            all: Revision::of(&(&self.data, templates)),
+            secret_versions: (!versions.is_empty()).then(|| Revision::of(&versions)),
+        }
     }
 
     /// Completes the files without writing them. `render` returns the texts of the templates in order, or the index and error of
@@ -142,15 +157,20 @@ fn template_data(
     data: &FileData<'_>,
     variables: &BTreeMap<String, String>,
 ) -> Result<TemplateData, FileError> {
-    let secret = |(name, value): (&Name, &SecretValue)| match value.text() {
-        Some(text) => Ok((name.clone(), text.to_owned())),
-        None => Err(FileError::NotUtf8(name.clone())),
+    let text = |name: &Name, value: &SecretValue| {
+        value.text().map(str::to_owned).ok_or_else(|| FileError::NotUtf8(name.clone()))
     };
+    let secret = |(name, value): (&Name, &SecretValue)| Ok((name.clone(), text(name, value)?));
+    let versions = data.live_secrets.iter().map(|(name, all)| {
+        let texts = all.iter().map(|(version, value)| Ok((*version, text(name, value)?)));
+        Ok((name.clone(), texts.collect::<Result<_, FileError>>()?))
+    });
     let in_templates: Vec<Name> =
-        unit.files.values().filter(|file| is_template(&file.content)).flat_map(|file| file.secrets()).collect();
+        unit.files.values().filter(|file| is_template(&file.content)).flat_map(|file| file.pinned_secrets()).collect();
     let secrets = data.secrets.iter().filter(|(name, _)| in_templates.contains(name)).map(secret);
     Ok(TemplateData {
         secrets: secrets.collect::<Result<_, FileError>>()?,
+        secret_versions: versions.collect::<Result<_, FileError>>()?,
         endpoints: data.endpoints.clone(),
         ..TemplateData::of(unit, context, variables)
     })
@@ -228,7 +248,11 @@ mod tests {
             ports: [(name("http"), 80)].into(),
         };
         let secrets = BTreeMap::from([(name("key"), SecretValue::from(secret.to_vec()))]);
-        let data = FileData { secrets: &secrets, endpoints: BTreeMap::from([(name("api"), vec![peer])]) };
+        let data = FileData {
+            secrets: &secrets,
+            live_secrets: BTreeMap::new(),
+            endpoints: BTreeMap::from([(name("api"), vec![peer])]),
+        };
         let drafts = draft(unit, &context, context.files.as_ref(), &data).map_err(|error| error.message)?;
         let files = drafts.finish(|data, templates| {
             let render = |(at, text): (usize, &&str)| {

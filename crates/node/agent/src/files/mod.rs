@@ -7,7 +7,7 @@ mod rendered;
 mod schedule;
 mod update;
 
-pub(crate) use draft::{FileData, FileDrafts, draft, endpoints, has_secret_files};
+pub(crate) use draft::{FileData, FileDrafts, TemplateRevision, draft, endpoints, has_secret_files};
 pub(crate) use error::FileError;
 pub(crate) use gateway::{proxy_config, proxy_file};
 pub(crate) use rendered::RenderedFile;

@@ -252,6 +252,7 @@ mod tests {
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
                 lineage: None,
+                secret_versions: BTreeMap::new(),
                 revision: Revision::of("unknown"),
                 ip: None,
                 ports: BTreeMap::new(),

@@ -270,7 +270,9 @@ impl Launcher {
         let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
-        let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
+        let live_secrets = secrets.live_values(unit, &planned.secret_versions).map_err(StartError::retryable)?;
+        let data =
+            FileData { secrets: &values, live_secrets, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
         let mut drafts =
             files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::has_secret_files(unit) {

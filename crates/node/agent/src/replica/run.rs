@@ -12,6 +12,8 @@ use icefield_runtime::process::{Process, lock_holder, signal_group, signal_numbe
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
+
+use crate::files::TemplateRevision;
 use rustix::process::{Pid, Signal};
 
 /// One execution of a replica, from its start to its exit.
@@ -24,12 +26,22 @@ pub(crate) struct Run {
     /// True if the health marker file exists.
     has_health_marker: bool,
     /// The revision of the templates and data that its files were last rendered from, if this agent rendered them.
-    pub(crate) template_revision: Option<Revision>,
+    pub(crate) template_revision: Option<TemplateRevision>,
+    pub(crate) live_secrets: SecretProgress,
     /// The number of kill attempts.
     kill_attempts: u32,
     pub(crate) oom_kills: OomKills,
     /// The units that did not work at the last readiness check, if it is a NixOS container.
     pub(crate) unit_failures: Option<Box<icefield_api::UnitFailures>>,
+}
+
+/// How far the versions of live secrets have come, each as in [`TemplateRevision::secret_versions`].
+#[derive(Debug)]
+pub(crate) struct SecretProgress {
+    /// Those that were in the files when the last readiness check ended, and so before the next one began.
+    offered: Option<Revision>,
+    /// Those with which a whole readiness check has passed.
+    pub(crate) accepted: Option<Revision>,
 }
 
 /// OOM kills of individual processes in a run that kept running.
@@ -59,6 +71,25 @@ pub(crate) struct TaggedRunEvent {
 }
 
 impl Run {
+    /// Records the files with which its process starts. It reads them before it becomes healthy.
+    pub(crate) fn start_with(&mut self, templates: Option<TemplateRevision>) {
+        self.template_revision = templates;
+        self.live_secrets = SecretProgress { offered: self.rendered_secrets(), accepted: self.rendered_secrets() };
+    }
+
+    /// Returns the versions of live secrets that are in its files.
+    pub(crate) fn rendered_secrets(&self) -> Option<Revision> {
+        self.template_revision?.secret_versions
+    }
+
+    /// Records the end of a readiness check.
+    pub(crate) fn on_readiness_check(&mut self, has_passed: bool) {
+        if has_passed {
+            self.live_secrets.accepted = self.live_secrets.offered;
+        }
+        self.live_secrets.offered = self.rendered_secrets();
+    }
+
     pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
         let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
         Self {
@@ -67,6 +98,7 @@ impl Run {
             process: None,
             has_health_marker: false,
             template_revision: None,
+            live_secrets: SecretProgress { offered: None, accepted: None },
             kill_attempts: 0,
             oom_kills,
             unit_failures: None,

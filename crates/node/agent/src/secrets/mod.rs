@@ -5,5 +5,5 @@ mod store;
 mod variables;
 
 pub(crate) use fetch::SecretFetcher;
-pub(crate) use store::{MissingSecret, SecretStore};
+pub(crate) use store::{LiveSecrets, MissingSecret, SecretStore};
 pub(crate) use variables::{SecretEnv, secret_variables, write_environment};

@@ -1,8 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeSecrets, SecretValue};
-use icefield_plan::{NodeConfig, PlannedGateway};
+use icefield_plan::{NodeConfig, PlannedGateway, SecretVersions};
 use icefield_spec::{LogSink, Name, SecretVersion, Unit};
+
+/// The values of several versions of each secret.
+pub(crate) type LiveSecrets = BTreeMap<Name, BTreeMap<SecretVersion, SecretValue>>;
 
 /// The secrets that this node's config names. They are in memory only: the next agent requests them again.
 #[derive(Debug, Default)]
@@ -13,11 +16,7 @@ pub(crate) struct SecretStore {
 impl SecretStore {
     /// Forgets the secrets that `node_config` does not name. Returns the versions that are missing.
     pub(crate) fn retain_planned(&mut self, node_config: &NodeConfig) -> BTreeSet<SecretVersion> {
-        let of_units = node_config.units.values().map(|planned| &planned.unit.secrets);
-        let of_sinks = node_config.log_sinks.values().map(|sink| &sink.secrets);
-        let of_gateways = node_config.gateways.values().map(|planned| &planned.secrets);
-        let named: BTreeSet<SecretVersion> =
-            of_units.chain(of_sinks).chain(of_gateways).flat_map(|secrets| secrets.values().copied()).collect();
+        let named = node_config.secrets();
         self.values.retain(|number, _| named.contains(number));
         named.into_iter().filter(|number| !self.values.contains_key(number)).collect()
     }
@@ -37,7 +36,20 @@ impl SecretStore {
     /// # Errors
     /// One of them has not arrived yet.
     pub(crate) fn values_for(&self, unit: &Unit) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
-        self.values_of(unit.secret_names(), &unit.secrets)
+        self.values_of(unit.pinned_secrets(), &unit.secrets)
+    }
+
+    /// Returns the values of the `versions` of a unit's live secrets.
+    ///
+    /// # Errors
+    /// One of them has not arrived yet, or the secret was removed.
+    pub(crate) fn live_values(&self, unit: &Unit, versions: &SecretVersions) -> Result<LiveSecrets, MissingSecret> {
+        let value = |number: &SecretVersion| Some((*number, self.values.get(number)?.clone()));
+        let values = |name: &Name| {
+            let values = versions.get(name).and_then(|numbers| numbers.iter().map(value).collect());
+            Ok((name.clone(), values.ok_or_else(|| MissingSecret(name.clone()))?))
+        };
+        unit.live_secrets().map(values).collect()
     }
 
     /// Returns the secrets of a log sink by name.

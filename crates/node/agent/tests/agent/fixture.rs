@@ -227,6 +227,7 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
                 ports,
                 volumes,
                 lineage: None,
+                secret_versions: BTreeMap::new(),
                 restart: 0,
                 uses: BTreeMap::new(),
                 size: None,

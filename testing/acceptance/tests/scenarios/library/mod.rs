@@ -126,6 +126,11 @@ impl LibraryCluster {
         stored
     }
 
+    /// Returns the errors that the client has logged.
+    fn client_errors(&self) -> String {
+        self.operator().run("icefield logs client -n 10000")
+    }
+
     #[track_caller]
     fn amcheck(&self, replica: &str) {
         self.exec(replica, "/usr/lib/postgresql/*/bin/pg_amcheck --install-missing --heapallindexed app");
@@ -196,9 +201,7 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
         cluster.settled_primary();
 
         // This rollout restarts each member, so the new one must count for the quorum.
-        operator.run("echo rotated | icefield secret set db-password");
-        cluster.apply(&format!("{REPLICATED}{CLIENT}"));
-        cluster.exec("client", "echo $DATABASE_URL | grep :rotated@");
+        cluster.apply(&format!("{}{CLIENT}", REPLICATED.replace("small", "{'wal_keep_size': '80MB'}")));
         cluster.assert_stored(&cluster.acknowledged());
         cluster.amcheck(&cluster.settled_primary().0);
     }
@@ -216,7 +219,7 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
         let before = cluster.acknowledged();
         operator.run("icefield backup create db/0");
         let later = cluster.acknowledged().pop_last().unwrap();
-        assert_eq!(operator.run("icefield logs client"), "", "a request has failed");
+        assert_eq!(cluster.client_errors(), "", "a request has failed");
 
         operator.run("icefield backup restore db --yes");
         cluster.amcheck(&cluster.settled_primary().0);
@@ -270,10 +273,8 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
         as_alice("backup create shop/db/0");
 
         push("main:staging").unwrap();
-        assert_ne!(
-            cluster.exec("shop/db/0", "echo $APP_PASSWORD"),
-            cluster.exec("shop-staging/db/0", "echo $APP_PASSWORD")
-        );
+        let password = |client| cluster.exec(client, "echo $DATABASE_URL | cut -d: -f3 | cut -d@ -f1");
+        assert_ne!(password("shop/client/0"), password("shop-staging/client/0"));
         as_alice("backup restore shop-staging/db --from shop/db --yes");
         assert_eq!(sql("shop-staging", "TABLE orders"), "42\n");
         sql("shop-staging", "DROP TABLE orders");
@@ -325,7 +326,7 @@ gateway("public", routes = [route("/*", to = "client"), route("6432/tcp", to = "
     }
 
     #[test]
-    fn single_stores_need_their_passwords_and_are_restored() {
+    fn single_stores_are_restored_and_their_passwords_rotated() {
         require::programs(&["valkey-server", "valkey-cli", "weed"]);
         let cluster = LibraryCluster::install(&["n1"], &["postgres", "valkey", "weed"]);
         cluster.apply(
@@ -363,5 +364,30 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         assert_eq!(s3(""), "before");
         assert!(!cluster.assert_stored(&before).contains(&later));
         cluster.amcheck("db");
+
+        let operator = cluster.operator();
+        let processes =
+            || operator.run(r#"for name in db cache files; do icefield status $name --json; done | grep '"pid"'"#);
+        cluster.acknowledged();
+        let before = (processes(), cluster.client_errors());
+        let old = cluster.exec("client", "echo $DATABASE_URL -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY");
+        let (database_url, s3_login) = old.trim().split_once(' ').unwrap();
+        // The pause keeps the client on the old passwords, while the stores learn the new ones.
+        operator.run("for name in db cache files; do echo new | icefield secret set $name-password; done");
+        operator.run("icefield rollout pause client");
+        cluster.exec("client", "/opt/run psql postgresql://app:new@$DB_HOST -c SELECT");
+        assert_eq!(valkey("-e -a new get key"), "before\n");
+        assert_eq!(s3("-u admin:new"), "before");
+        assert_eq!(valkey(&format!("-e -u {cache_url} get key")), "before\n");
+        assert_eq!(s3(s3_login), "before");
+        cluster.acknowledged();
+
+        operator.run("icefield rollout resume client");
+        cluster.exec("client", &format!("/opt/run psql {database_url} -c SELECT 2>&1 | grep authentication.failed"));
+        valkey(&format!("-u {cache_url} get key 2>&1 | grep WRONGPASS"));
+        s3(&format!("{s3_login} 2>&1 | grep 403"));
+        assert_eq!(s3(""), "before");
+        cluster.assert_stored(&cluster.acknowledged());
+        assert_eq!((processes(), cluster.client_errors()), before);
     }
 }

@@ -26,7 +26,7 @@ struct Database {
 
 type Operation = (&'static str, fn(&mut Database));
 
-const OPERATIONS: [Operation; 9] = [
+const OPERATIONS: [Operation; 11] = [
     ("change a setting", Database::change_setting),
     ("shrink and grow", Database::shrink_and_grow),
     ("patch all nodes", Database::patch_nodes),
@@ -36,6 +36,8 @@ const OPERATIONS: [Operation; 9] = [
     ("let a standby miss WAL", Database::miss_wal),
     ("restore with a machine down", Database::restore),
     ("hang the primary", Database::hang_primary),
+    ("rotate the password", Database::rotate_password),
+    ("damage a standby", Database::damage_standby),
 ];
 
 impl Database {
@@ -109,6 +111,26 @@ client([db], {{"DATABASE_URL": db.url}})"#
                 self.cluster.exec(&replica, &setting);
             }
         }
+    }
+
+    fn rotate_password(&mut self) {
+        let before = (self.timeline(), self.cluster.client_errors());
+        let old = self.cluster.exec("client", "printf %s $DATABASE_URL");
+        let password = format!("p{}", now());
+        self.run(&format!("echo {password} | icefield secret set db-password"));
+        self.cluster.exec("client", &format!("echo $DATABASE_URL | grep :{password}@"));
+        self.cluster.exec("client", &format!("/opt/run psql {old} -c SELECT 2>&1 | grep authentication.failed"));
+        self.check();
+        assert_eq!((self.timeline(), self.cluster.client_errors()), before, "a write has failed");
+    }
+
+    fn damage_standby(&mut self) {
+        let (replica, node) = self.standbys().remove(0);
+        self.cluster.exec(&replica, "rm -r $PGDATA/base/*");
+        self.run(&format!("icefield node drain {node} --yes --wait; icefield volume release {replica} --yes"));
+        self.run(&format!("icefield node uncordon {node}"));
+        self.cluster.settled_primary();
+        self.cluster.exec(&replica, r#"psql app -c "SELECT count(*) FROM writes""#);
     }
 
     fn resize(&mut self, replicas: u32) {

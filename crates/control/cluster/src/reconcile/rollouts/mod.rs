@@ -93,6 +93,9 @@ impl RolloutView<'_> {
         if let Some(reason) = self.failure() {
             return Some(RolloutStep::Fail { reason });
         }
+        if self.unaccepted_secret().is_some() {
+            return None;
+        }
         if let Some(indexes) = self.outgrown() {
             return Some(RolloutStep::Advance { indexes });
         }

@@ -4,7 +4,7 @@ use icefield_spec::{Dependency, Millis, ReplicaIndex, Service, ServiceName, Stra
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::dependencies::{UnmetDependency, unmet};
+use crate::reconcile::dependencies::{UnmetDependency, unaccepted_secret, unmet};
 use crate::reconcile::desired_replicas::DesiredReplicas;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::ServiceRecord;
@@ -245,6 +245,11 @@ impl RolloutView<'_> {
     pub(super) fn unmet(&self) -> Option<UnmetDependency> {
         let after = &self.service.after;
         unmet(self.state, after).or_else(|| after.iter().find_map(|dependency| self.unhealthy(dependency)))
+    }
+
+    /// Returns a service that must learn a secret of the target revision before replicas can use it.
+    pub(super) fn unaccepted_secret(&self) -> Option<UnmetDependency> {
+        unaccepted_secret(self.state, self.seen, self.name, &self.record.units.get(&self.record.target)?.unit)
     }
 
     fn unhealthy(&self, dependency: &Dependency) -> Option<UnmetDependency> {

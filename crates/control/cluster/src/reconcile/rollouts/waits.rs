@@ -32,6 +32,9 @@ impl RolloutView<'_> {
                 Err(obstacle) => format!("retiring replicas one at a time; waiting for {obstacle}"),
             });
         }
+        if let Some(unmet) = self.unaccepted_secret() {
+            return Some(unmet.status_message());
+        }
         match rollout.phase {
             RolloutPhase::Waiting => {
                 let waits = self.unmet().map(|unmet| unmet.status_message());

@@ -280,6 +280,7 @@ impl State {
         needed.insert(record.revision);
         needed.extend(record.run.as_ref().map(|run| run.revision));
         record.units.retain(|revision, _| needed.contains(revision));
+        self.forget_versions();
     }
 
     /// Returns the unit that replicas of a service, or attempts of a job, have at `revision`.

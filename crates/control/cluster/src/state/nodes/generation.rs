@@ -43,6 +43,7 @@ impl State {
         self.fill_sizes(&mut plan);
         self.fill_vrrp_peers(&mut plan);
         self.fill_gateway_secrets(&mut plan);
+        self.fill_live_secrets(&mut plan);
         Some(plan)
     }
 

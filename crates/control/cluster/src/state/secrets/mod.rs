@@ -4,8 +4,9 @@ mod generated;
 mod id;
 mod resolve;
 mod step;
+mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_secrets::{KeyId, PublicKey, RecoveryEnvelope, Sealed, SealedClusterKey};
 use icefield_spec::{Name, SecretVersion, Timestamp};
@@ -49,10 +50,13 @@ pub struct Grant {
 }
 
 /// One secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRecord {
     /// The newest version, and earlier ones that replicas still have or may roll back to.
     pub versions: BTreeMap<SecretVersion, Version>,
+    /// The versions that are kept only for an undo.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub retired: BTreeSet<SecretVersion>,
 }
 
 /// One value of a secret.
@@ -73,7 +77,7 @@ impl Secrets {
     /// Adds the next version, and returns its number.
     fn add(&mut self, id: SecretId, version: Version) -> SecretVersion {
         self.last = self.last.next();
-        let record = self.records.entry(id).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
+        let record = self.records.entry(id).or_default();
         record.versions.insert(self.last, version);
         self.last
     }

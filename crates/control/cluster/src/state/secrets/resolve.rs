@@ -1,8 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 
-use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, StackName, Unit};
+use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, Service, ServiceName, Spec, StackName, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, set_command_hint};
@@ -75,7 +74,9 @@ impl Secrets {
 
     /// Writes the newest version of each secret into one unit.
     fn fill(&self, user: String, namespace: Option<&Name>, unit: &mut Unit) -> Vec<MissingSecret> {
-        let (versions, missing) = self.newest_of(unit.secret_names(), &user, namespace);
+        let (mut versions, missing) = self.newest_of(unit.secret_names(), &user, namespace);
+        let pinned = unit.pinned_secrets();
+        versions.retain(|name, _| pinned.contains(name));
         unit.secrets = versions;
         missing
     }
@@ -110,10 +111,12 @@ impl Secrets {
     }
 }
 
-/// Returns the ID of a secret that the backup target of `user` names, or that of the cluster.
-fn backup_secret_id(user: Option<&ServiceName>, name: &Name) -> SecretId {
-    let namespace = user.and_then(ServiceName::namespace).and_then(|namespace| Name::new(namespace).ok());
-    SecretId { namespace, name: name.clone() }
+impl SecretId {
+    /// Returns the secret that the service or job `user` calls `name`, or that of the cluster.
+    pub(super) fn of_user(user: Option<&ServiceName>, name: &Name) -> Self {
+        let namespace = user.and_then(ServiceName::namespace).and_then(|namespace| Name::new(namespace).ok());
+        Self { namespace, name: name.clone() }
+    }
 }
 
 /// Merges the entries of each secret.
@@ -183,7 +186,7 @@ impl State {
         let applied: BTreeSet<_> = self.spec.iter().flat_map(|spec| spec.backup_secrets()).collect();
         let declared: BTreeSet<_> = spec.backup_secrets().collect();
         let missing = declared.difference(&applied).filter_map(|(user, name)| {
-            let id = backup_secret_id(*user, name);
+            let id = SecretId::of_user(*user, name);
             let user = user.map_or_else(|| "the cluster".to_owned(), ToString::to_string);
             self.secrets
                 .newest(&id)
@@ -195,7 +198,7 @@ impl State {
 
     /// True if a declared backup target names the secret.
     pub(super) fn is_backup_secret(&self, id: &SecretId) -> bool {
-        self.spec.iter().flat_map(|spec| spec.backup_secrets()).any(|(user, name)| backup_secret_id(user, name) == *id)
+        self.spec.iter().flat_map(|spec| spec.backup_secrets()).any(|(user, name)| SecretId::of_user(user, name) == *id)
     }
 
     fn fill_in_secrets(
@@ -278,7 +281,12 @@ impl State {
             .chain(jobs)
             .chain(sinks)
             .filter(|(_, namespace, secrets)| **namespace == id.namespace && secrets.contains_key(&id.name));
-        uses.map(|(name, ..)| name.clone()).chain(self.gateways_with(id)).collect()
+        let live = spec.services.iter().filter(|(_, Service { namespace, unit, .. })| {
+            *namespace == id.namespace
+                && !unit.secrets.contains_key(&id.name)
+                && unit.live_secrets().any(|name| *name == id.name)
+        });
+        uses.map(|(name, ..)| name).chain(live.map(|(name, _)| name)).cloned().chain(self.gateways_with(id)).collect()
     }
 
     /// Returns the users of a secret that get a new version at once, and those that keep theirs until the next apply.
@@ -287,33 +295,10 @@ impl State {
         let keeps = |name: &ServiceName| jobs.and_then(|jobs| jobs.get(name)).is_some_and(|job| job.schedule.is_none());
         self.users_of(id).into_iter().partition(|name| !keeps(name))
     }
-
-    /// Drops the versions that are neither the newest, nor in use, nor needed to roll back.
-    pub(in crate::state) fn forget_versions(&mut self) {
-        if self.secrets.records.values().all(|record| record.versions.len() < 2) {
-            return;
-        }
-        let replicas = self.services.values().flat_map(|record| record.units.values()).map(|planned| &*planned.unit);
-        let attempts = self.jobs.values().flat_map(|record| record.units.values()).map(|planned| &*planned.unit);
-        let declared = self.spec.iter().flat_map(|spec| secrets_in(spec));
-        let all = replicas.chain(attempts).map(|unit| &unit.secrets).chain(declared);
-        let needed: BTreeSet<SecretVersion> = all.flat_map(|secrets| secrets.values().copied()).collect();
-        let old = |record: &super::SecretRecord| {
-            let newest = record.versions.keys().next_back().copied();
-            record.versions.keys().any(|number| Some(*number) != newest && !needed.contains(number))
-        };
-        if !self.secrets.records.values().any(old) {
-            return;
-        }
-        for record in Arc::make_mut(&mut self.secrets).records.values_mut() {
-            let newest = record.versions.keys().next_back().copied();
-            record.versions.retain(|number, _| Some(*number) == newest || needed.contains(number));
-        }
-    }
 }
 
 /// Returns the secrets of each service, job and log sink.
-fn secrets_in(spec: &Spec) -> impl Iterator<Item = &BTreeMap<Name, SecretVersion>> {
+pub(super) fn secrets_in(spec: &Spec) -> impl Iterator<Item = &BTreeMap<Name, SecretVersion>> {
     let services = spec.services.values().map(|service| &service.unit.secrets);
     let jobs = spec.jobs.values().map(|job| &job.unit.secrets);
     services.chain(jobs).chain(spec.log_sinks.values().map(|sink| &sink.secrets))

@@ -152,7 +152,7 @@ impl State {
         let (now, later) = self.consumers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
         self.log(at, EventDetails::Secret(event));
-        self.refresh_node_configs(&self.gateway_nodes(None));
+        self.refresh_live_secrets();
         let Some(spec) = self.spec_with_newest() else {
             self.forget_versions();
             return Ok(effect);
@@ -177,7 +177,7 @@ impl State {
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
-        self.refresh_node_configs(&self.gateway_nodes(None));
+        self.refresh_live_secrets();
         Ok(self.effect_on_gateways(id))
     }
 
@@ -229,7 +229,7 @@ impl State {
         let servers = record.granted.iter().map(|(server, grant)| (server.clone(), grant.public.clone()));
         secrets.servers = servers.collect();
         secrets.key = Some(record);
-        self.refresh_node_configs(&self.gateway_nodes(None));
+        self.refresh_live_secrets();
         let event = if before.is_none() { SecretEvent::KeyCreated } else { SecretEvent::KeyReplaced };
         self.log(at, EventDetails::Secret(event));
         Ok(Effect::Noted)

@@ -73,6 +73,7 @@ impl State {
             RolloutAction::Undo => undo(record, service, None, (replicas, &placed), at)?,
             RolloutAction::UndoTo(to) => undo(record, service, Some(to), (replicas, &placed), at)?,
         };
+        self.forget_versions();
         self.log(at, EventDetails::Rollout { subject: subject(), event });
         Ok(Effect::Basis)
     }

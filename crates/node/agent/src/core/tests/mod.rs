@@ -70,6 +70,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
             id,
             PlannedReplica {
                 lineage: None,
+                secret_versions: BTreeMap::new(),
                 revision,
                 ip: None,
                 ports: BTreeMap::new(),

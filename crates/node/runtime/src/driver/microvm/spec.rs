@@ -184,7 +184,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         snapshot: files.snapshot(host, unit),
         guest,
         files: guest_files(launch),
-        has_changing_files: !unit.peers().is_empty(),
+        has_changing_files: !unit.peers().is_empty() || unit.live_secrets().next().is_some(),
     };
     sandbox::build_spec(host, launch, files.closure, MEMORY_OVERHEAD, &settings)
 }

@@ -1,0 +1,76 @@
+//! The rotation of a password that a server reads from `secret_versions`, and its clients from a variable.
+
+use std::collections::BTreeMap;
+
+use icefield_api::RolloutAction;
+use icefield_cluster::state::{KeyRecord, SecretStep};
+use icefield_cluster::{Command, view};
+use icefield_secrets::{KeyId, Sealed};
+use icefield_spec::template::Reference;
+use icefield_spec::{ConfigFile, FileContent, FileMode, Revision, SecretVersion};
+
+use crate::declare::{name, service, spec};
+use crate::world::World;
+
+fn set_password(world: &mut World) {
+    let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: String::new() };
+    let step = SecretStep::Set { id: "password".parse().unwrap(), sealed, by: String::new() };
+    world.propose(Command::Secret { at: world.time(), step });
+}
+
+fn settled() -> World {
+    let mut world = World::settled(&spec(2, &[]));
+    let record = KeyRecord { id: KeyId("0".into()), granted: BTreeMap::new(), recovery: Default::default() };
+    let last = SecretVersion::default();
+    let step = SecretStep::Key { before: None, last, record, sealed: BTreeMap::new(), authorities: BTreeMap::new() };
+    world.propose(Command::Secret { at: world.time(), step });
+    set_password(&mut world);
+
+    let mut db = service("v1", 1);
+    let references = vec![Reference::SecretVersions(name("password"))];
+    let content = FileContent::Template { template: "{{ secret_versions.password }}".into(), references };
+    db.unit.files.insert("passwords".into(), ConfigFile { content, mode: FileMode::SECRET, reload: None });
+    let mut web = service("v1", 2);
+    web.unit.secret_env.insert("PASSWORD".into(), icefield_spec::SecretVariable::Plain(name("password")));
+    web.unit.uses.push(name("db"));
+    world.apply(&spec(2, &[("db", db), ("web", web)]));
+    world.until(10_000, World::is_settled);
+    world
+}
+
+/// Returns the versions in the node config of `db/0`, and lets its process accept them.
+fn accept(world: &mut World) -> Vec<u64> {
+    let replica = "db/0".parse().unwrap();
+    let node = world.node_of("db/0").unwrap();
+    let generation = world.state.node_config(&node).unwrap();
+    assert_eq!(generation.hash, generation.config.hash());
+    let versions = &generation.config.replicas[&replica].secret_versions;
+    let given = view::secrets_of(&world.state, &node);
+    assert!(versions["password"].iter().all(|version| given.contains_key(version)));
+    let process = world.agents.get_mut(&node).unwrap().processes.get_mut(&replica).unwrap();
+    process.secret_versions = Some(Revision::of(versions));
+    versions["password"].iter().map(|version| version.get()).collect()
+}
+
+#[test]
+fn clients_change_over_while_the_server_accepts_both_passwords() {
+    let mut world = settled();
+    assert_eq!(accept(&mut world), [1]);
+    let server = world.state.services["db"].target;
+    let clients = world.revisions();
+
+    set_password(&mut world);
+    world.run(20_000);
+    assert_eq!(world.revisions(), clients);
+    let message = world.status().services.remove(1).rollout.unwrap().message;
+    assert_eq!(message, "waiting for db/0 to accept the new version of password");
+    assert_eq!(accept(&mut world), [1, 2]);
+    world.until(10_000, |world| !world.revisions().is_subset(&clients));
+    assert_eq!(accept(&mut world), [1, 2]);
+    world.until(10_000, World::is_settled);
+    assert_eq!(accept(&mut world), [2]);
+    assert_eq!(world.state.services["db"].target, server);
+
+    world.rollout_action(RolloutAction::Undo);
+    assert_eq!(accept(&mut world), [1, 2]);
+}
