@@ -43,6 +43,25 @@ fn a_closure_conforms() {
 
 mod platforms {
     use super::*;
+    use crate::common::secure::{SecureCluster, wait_for};
+
+    #[test]
+    fn a_podman_that_hangs_once_passes_its_check_in_time() {
+        const PODMAN: &str = r#"#!/bin/sh
+            case "$*" in *driver.check*) mkdir "$0.hung" 2> /dev/null && sleep 600 ;; esac
+            PATH=${PATH#*:} exec podman "$@""#;
+        require::root();
+        require::programs(&["podman", "nft"]);
+        let mut cluster = SecureCluster::start();
+        let token = cluster.token(&["auth", "join-token", "create"]);
+        cluster.environment.write("bin/podman", PODMAN);
+        cluster.agent_after("n1", &["--join", &token], "chmod +x bin/podman; PATH=$PWD/bin:$PATH");
+        cluster.environment.write("icefield.star", "cluster('c')\nnode('n1')");
+        cluster.environment.ok(["apply", "--yes"]);
+        let status = || cluster.environment.ok(["status", "--json"]);
+        wait_for("the check", || status().contains(r#""container": "passed""#));
+        assert!(cluster.environment.path("bin/podman.hung").exists());
+    }
 
     #[test]
     fn a_closure_in_a_container_conforms_and_stores_no_image() {

@@ -98,6 +98,7 @@ pub(crate) async fn check_drivers(
             if retries > 0 && *state == DriverCheck::Passed {
                 continue;
             }
+            let was_pending = *state == DriverCheck::Pending;
             match check(driver, &drivers, &groups).await {
                 Ok(()) => *state = DriverCheck::Passed,
                 // Causes contain random IDs, and each new one would be a write to the cluster's state.
@@ -106,6 +107,11 @@ pub(crate) async fn check_drivers(
                     tracing::warn!(driver = driver.name(), %error, "the driver fails its check");
                     *state = DriverCheck::Failed(error.to_string().into());
                 }
+            }
+            // Containers must not wait for a slow check of virtual machines.
+            if was_pending {
+                let partial = DriverResults { info: info.clone(), began: Uptime::START, is_final: false };
+                AgentEvent::DriversChecked(partial).send_to(&events);
             }
         }
         info.tools.clear();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use icefield_cgroup::prepare_for_runtime;
 use icefield_spec::Bytes;
@@ -15,6 +16,9 @@ use crate::driver::DriverHost;
 use crate::driver::sandbox::{Podman, run_tool};
 
 const MEMORY: Bytes = Bytes::new(64 << 20);
+/// A `podman run` may hang after its container has exited (containers/podman#21504). Replicas that wait for the check must not miss
+/// the deadline of their rollout because of that.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs `catatonit --version` in an empty root, with the storage, the OCI runtime, the user namespace and the limits of a replica. That
 /// program is static, and `--init` mounts it.
@@ -34,5 +38,12 @@ pub(super) fn run_tiny_container(host: &DriverHost, groups: &[PathBuf], is_nixos
         command.args(nixos::OPTIONS);
     }
     command.args(empty_root(&podman)).arg("--version");
-    run_tool(&mut command, Podman::TIMEOUT).map_err(|error| io::Error::other(reason(&error.to_string())))
+    let result = run_tool(&mut command, FIRST_TIMEOUT).or_else(|error| match error.kind() {
+        io::ErrorKind::TimedOut => {
+            tracing::warn!(%error, "trying the container driver again");
+            run_tool(&mut command, Podman::TIMEOUT)
+        }
+        _ => Err(error),
+    });
+    result.map_err(|error| io::Error::other(reason(&error.to_string())))
 }

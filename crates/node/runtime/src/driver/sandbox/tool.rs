@@ -65,7 +65,8 @@ fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Resul
         while !poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&INTERVAL)).is_ok_and(|ready| ready > 0) {
             may_go_on()?;
             if started.elapsed() > limit {
-                return Err(io::Error::other(format!("{name} timed out after {} s", limit.as_secs())));
+                let message = format!("{name} timed out after {} s", limit.as_secs());
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
             }
         }
         Ok(())
