@@ -287,7 +287,9 @@ def check_quorum():
 def start_patroni():
     credentials = {"username": "postgres", "password": PASSWORD}
     # After a crash, PostgreSQL would come back without standbys, and Patroni would forget which of them it may promote.
-    parameters = {"max_slot_wal_keep_size": "8GB", "restart_after_crash": "off"} | SETTINGS
+    parameters = {"max_slot_wal_keep_size": "8GB", "restart_after_crash": "off"}
+    # A new primary has its slots a moment after its promotion, and commits wait for the standby's next attempt, by default after 5 s.
+    parameters = parameters | {"wal_retrieve_retry_interval": "500ms"} | SETTINGS
     config = {
         "scope": SERVICE,
         "name": NAME,
