@@ -3,7 +3,8 @@
 use crate::{
     Bench, Benchmark, Failure, abuse, activation, agent_idle, cache, compile, dev_start, dns, drivers, failover, files,
     floating_ip, kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push,
-    raft_writes, replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic, volumes,
+    raft_writes, replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, switchover, time, traffic,
+    volumes,
 };
 
 /// Runs the selected benchmark, and prints its report.
@@ -44,6 +45,9 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 if stop.met { Ok(()) } else { Err("requests were dropped".into()) }
             }
             Benchmark::StopServer(arguments) => stop::serve(*arguments).await,
+            Benchmark::Switchover { image, runs } => {
+                print(common, &switchover::measure(common, image, (*runs).max(1)).await?)
+            }
             Benchmark::RaftWrites { clients, rounds, seconds } => {
                 let each = std::time::Duration::from_secs((*seconds).max(1));
                 print(common, &raft_writes::measure(common, (*clients).max(1), (*rounds).max(1), each).await?)

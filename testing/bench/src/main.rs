@@ -40,6 +40,7 @@ mod sim;
 mod stall;
 mod statistics;
 mod stop;
+mod switchover;
 mod time;
 mod traffic;
 mod volumes;
@@ -176,6 +177,16 @@ enum Benchmark {
     },
     #[command(hide = true)]
     StopServer(stop::ServerArguments),
+    /// Time without writes during a rollout of postgres(replicas = 3), compared with `patronictl switchover`: goal one interruption,
+    /// below 5 s. Needs root and Podman
+    Switchover {
+        /// An image archive with PostgreSQL, Patroni and etcd; see docs/library.md
+        #[arg(long)]
+        image: std::path::PathBuf,
+        /// Number of rollouts
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+    },
     /// Committed writes per second with three members, compared with etcd in the same run: goal 1.5 times as many as
     /// etcd with 1,000 clients, as many with one. Needs `etcd`
     RaftWrites {
