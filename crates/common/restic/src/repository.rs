@@ -168,22 +168,40 @@ impl Repository {
         Ok(snapshots)
     }
 
-    /// Deletes the snapshots of `host` that `keep` does not select, and the data that only they use.
+    /// Deletes the snapshots that `keep` does not select, and the data that only they use. The snapshots of all hosts form one series, but
+    /// the newest of each host stays: a volume that has started empty must not push out all that its predecessor had.
     ///
     /// Deletes nothing while the repository is locked, as it is for 30 minutes after a machine has died. The next call catches up.
     ///
     /// # Errors
     /// The repository cannot be written.
-    pub async fn apply_retention(&self, host: &str, keep: &Retention) -> Result<(), ResticError> {
-        let rules = keep.rules().map(|(period, count)| format!("--keep-{period}={count}"));
-        let invocation = Invocation::new(Subcommand::Forget).args(["--prune", "--group-by=host", "--host", host]);
-        match self.run(invocation.args(rules)).await {
+    pub async fn apply_retention(&self, keep: &Retention) -> Result<(), ResticError> {
+        match self.forget_expired(keep).await {
             Err(error) if error.kind == ResticErrorKind::Locked => {
                 tracing::warn!(%error, "retention is postponed until the next backup");
                 Ok(())
             }
-            result => result.map(drop),
+            result => result,
         }
+    }
+
+    async fn forget_expired(&self, keep: &Retention) -> Result<(), ResticError> {
+        #[derive(serde::Deserialize)]
+        struct Selection {
+            keep: Option<Vec<Snapshot>>,
+            remove: Option<Vec<Snapshot>>,
+        }
+        let rules = keep.rules().map(|(period, count)| format!("--keep-{period}={count}"));
+        let invocation = Invocation::new(Subcommand::Forget).args(["--dry-run", "--json", "--group-by="]).args(rules);
+        let [selection]: [Selection; 1] = parse(&self.run(invocation).await?)?;
+        let [kept, removed] = [selection.keep, selection.remove].map(Option::unwrap_or_default);
+        let has_newer =
+            |old: &&Snapshot| kept.iter().chain(&removed).any(|new| new.host == old.host && new.time > old.time);
+        let expired: Vec<&String> = removed.iter().filter(has_newer).map(|snapshot| &snapshot.id).collect();
+        if !expired.is_empty() {
+            self.run(Invocation::new(Subcommand::Forget).args(["--prune", "--"]).args(expired)).await?;
+        }
+        Ok(())
     }
 
     /// Writes a snapshot into `target`, which is created if necessary. The files are not synced.

@@ -51,10 +51,11 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn only_changed_files_are_read_and_retention_spares_other_hosts() {
+async fn only_changed_files_are_read_and_retention_spares_the_newest_of_each_host() {
     let fixture = Fixture::new().await;
     let rows = fixture.path("data/rows");
     fs::write(fixture.path("data/constant"), "x").unwrap();
+    fixture.backup("lost", 0).await.unwrap();
     fixture.backup("lost", 1).await.unwrap();
     fixture.repository.init().await.unwrap();
     fixture.backup("new", 2).await.unwrap();
@@ -65,7 +66,7 @@ async fn only_changed_files_are_read_and_retention_spares_other_hosts() {
     let summary = fixture.backup("new", 3).await.unwrap();
     assert_eq!((summary.files, summary.unchanged_files), (2, 1), "neither size nor mtime reveals the change");
 
-    fixture.repository.apply_retention("new", &Retention { last: 1, ..Retention::NONE }).await.unwrap();
+    fixture.repository.apply_retention(&Retention { last: 1, ..Retention::NONE }).await.unwrap();
     let kept = fixture.repository.snapshots().await.unwrap().into_iter();
     let kept: Vec<_> = kept.map(|own| Labels { host: own.host, time: own.time, tags: own.tags }).collect();
     assert_eq!(kept, [labels("lost", 1), labels("new", 3)]);
@@ -123,7 +124,7 @@ mod platforms {
             while !fs::read_dir(fixture.path("repo/locks")).unwrap().any(is_complete) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            fixture.repository.apply_retention("a", &Retention { last: 1, ..Retention::NONE }).await.unwrap();
+            fixture.repository.apply_retention(&Retention { last: 1, ..Retention::NONE }).await.unwrap();
             fixture.repository.check().await.unwrap_err()
         };
         tokio::select! {

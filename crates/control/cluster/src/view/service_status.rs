@@ -57,7 +57,7 @@ pub(super) fn service_status(
         running: counted(&|row| row.state.is_running()),
         healthy: counted(&healthy),
         updated: counted(&|row| is_own(row) && row.state.is_successful() && row.revision == Some(revision)),
-        unknown: 0,
+        unknown: counted(&|row| row.state == ReplicaState::Unknown),
         // The record outlives a removed service for a moment. Its last failure would look like one of the removal.
         rollout: desired_now.map(|(_, record)| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
@@ -96,7 +96,8 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         return pending(format!("node {node} is lost"));
     }
     let Some(observed) = seen.node(node.as_str()) else {
-        return pending(format!("no heartbeat from {node} since the leader election"));
+        let row = pending(format!("no heartbeat from {node} since the leader election"));
+        return ReplicaStatus { state: ReplicaState::Unknown, ..row };
     };
     let mut row = match seen.report(node.as_str(), replica) {
         None => pending(format!("node {node} has not applied the replica's config yet")),

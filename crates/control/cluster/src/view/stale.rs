@@ -21,14 +21,8 @@ pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     }
     status.conditions = sorted(conditions);
     for service in &mut status.services {
-        for replica in &mut service.replicas {
-            let lost = |node| state.nodes.get(node).is_some_and(|record| record.lost);
-            // A replica that is placed nowhere, or on a lost node, is pending for every server.
-            if replica.node.as_ref().is_some_and(|node| !lost(node)) {
-                replica.state = ReplicaState::Unknown;
-                replica.message = None;
-                service.unknown += 1;
-            }
+        for replica in service.replicas.iter_mut().filter(|replica| replica.state == ReplicaState::Unknown) {
+            replica.message = None;
         }
         if let Some(rollout) = &mut service.rollout
             && rollout.state == RolloutState::Progressing

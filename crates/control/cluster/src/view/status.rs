@@ -152,7 +152,7 @@ mod tests {
             rows,
             [
                 (0, name("n1"), ReplicaState::Healthy),
-                (1, name("n2"), ReplicaState::Pending),
+                (1, name("n2"), ReplicaState::Unknown),
                 (1, name("n1"), ReplicaState::Stopping),
             ]
         );

@@ -75,7 +75,7 @@ async fn run_due(app: &App, state: &State, scratch: &Path) -> Option<DisasterRec
         }
         snapshot = Some(back_up(app, &repository, scratch).await?);
         if applies_retention {
-            repository.apply_retention(REPOSITORY, &policy.keep).await?;
+            repository.apply_retention(&policy.keep).await?;
         }
         Ok(())
     }

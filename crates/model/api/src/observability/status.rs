@@ -134,8 +134,7 @@ pub struct ServiceStatus {
     pub healthy: u32,
     /// The number of healthy replicas of [`Self::revision`].
     pub updated: u32,
-    /// The number of replicas whose state is unknown, because the answering server is not the leader; see
-    /// [`ReplicaState::Unknown`].
+    /// The number of replicas whose state is [`ReplicaState::Unknown`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub unknown: u32,
     /// The rollout in progress, or the last one.
@@ -249,7 +248,7 @@ pub enum ReplicaState {
     CrashLoop,
     /// The replica exited successfully and is not restarted, as for job attempts.
     Completed,
-    /// The replica is scheduled, but a follower served the request and only the leader tracks replica state.
+    /// The replica is placed, but its node has not reported to the answering server, which is a follower or a new leader.
     Unknown,
 }
 

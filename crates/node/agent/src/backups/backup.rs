@@ -103,9 +103,9 @@ pub(super) async fn back_up(
 
     let mut snapshots = list(&repository.snapshots().await?);
     if let Some(keep) = keep
-        && snapshots.iter().filter(|snapshot| snapshot.volume == volume).count() > keep.last.max(1) as usize
+        && snapshots.len() > keep.last.max(1) as usize
     {
-        repository.apply_retention(&volume.to_string(), keep).await.map_err(|mut error| {
+        repository.apply_retention(keep).await.map_err(|mut error| {
             error.detail = format!("snapshot {id:.8} is saved, but old ones cannot be deleted: {}", error.detail);
             error
         })?;
