@@ -60,7 +60,7 @@ fn renders_all_that_a_replica_has() {
 #[test]
 fn the_versions_of_a_secret_are_listed_oldest_first() {
     let template = "{{ secret_versions.key | tojson }}";
-    assert_eq!(render(template, &data()).unwrap(), r#"[{"value":"old","version":9},{"value":"new","version":10}]"#);
+    assert_eq!(render(template, &data()).unwrap(), r#"[{"version":9,"value":"old"},{"version":10,"value":"new"}]"#);
     assert_eq!(references(template).unwrap(), [Reference::SecretVersions(name("key"))]);
 }
 

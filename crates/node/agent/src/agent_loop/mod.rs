@@ -314,7 +314,6 @@ impl AgentLoop {
     /// Begins to apply the current generation: prepares what its replicas need at their start.
     fn apply_generation(&mut self) {
         self.generation.begin(self.now());
-        let had_mesh = !self.mesh.published.borrow().is_empty();
         self.plan_mesh();
         self.plan_network();
         self.sync_floating_ips();
@@ -331,15 +330,8 @@ impl AgentLoop {
         self.volume_scans.request();
         self.request_missing();
         self.update_log_sinks();
-        // Routes and the addresses of the mesh change while replicas run.
-        if had_mesh
-            || self
-                .generation
-                .node_config()
-                .is_some_and(|node_config| !node_config.gateways.is_empty() || node_config.mesh.is_some())
-        {
-            self.schedule_file_check();
-        }
+        // Routes, the addresses of the mesh and the versions of secrets change while replicas run.
+        self.schedule_file_check();
         self.release_closures();
     }
 
