@@ -42,6 +42,8 @@ pub enum NodeProblemKind {
     ForeignUrl,
     /// The disk is mostly full, or will be full soon at its current growth.
     DiskFilling,
+    /// The disk takes no writes.
+    DiskFailing,
 }
 
 impl NodeProblem {
@@ -62,6 +64,7 @@ impl NodeProblemKind {
             | Self::ActivationDisabled
             | Self::ForeignUrl
             | Self::ResolverUnconfigured => (ConditionKind::NodeMisconfigured, Severity::Ticket),
+            Self::DiskFailing => (ConditionKind::DiskFailing, Severity::Page),
             Self::MeshFailing => (ConditionKind::MeshFailing, Severity::Page),
             Self::FirewallFailed => (ConditionKind::FirewallFailed, Severity::Page),
             Self::NetworkUnavailable => (ConditionKind::NetworkUnavailable, Severity::Page),

@@ -54,6 +54,8 @@ pub enum ConditionKind {
     DiskPressure,
     /// A node's disk is mostly full, or grows so fast that it soon will be.
     DiskFilling,
+    /// A node's disk takes no writes, as after I/O errors.
+    DiskFailing,
     /// A node does not apply its newest config.
     ConfigRejected,
     /// A node cannot close the ports of its replicas on its public address.

@@ -247,12 +247,13 @@ impl Heartbeats {
         number: u64,
     ) -> Result<HeartbeatReply, ClientError> {
         let (clock, runaway_ppm) = clock.take();
-        let DiskState { full, warning } = disk.state();
+        let DiskState { full, warning, failure } = disk.state();
         let mut heartbeat =
             Heartbeat { clock, runaway_ppm, ..self.heartbeat(&report.borrow_and_update(), full, number) };
         // The disk of a developer's machine is not the cluster's business.
         let warning = warning.filter(|_| !crate::agent_loop::shares_machine(self.address.as_str()));
         heartbeat.problems.extend(warning.map(|warning| NodeProblem::new(NodeProblemKind::DiskFilling, warning)));
+        heartbeat.problems.extend(failure.map(|failure| NodeProblem::new(NodeProblemKind::DiskFailing, failure)));
         self.servers.client().heartbeat(&self.node, &heartbeat).await
     }
 

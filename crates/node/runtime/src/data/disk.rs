@@ -21,6 +21,8 @@ pub struct DiskState {
     pub full: Option<FullDisk>,
     /// A sentence about a disk that is not yet, but is mostly full or fills up fast.
     pub warning: Option<String>,
+    /// A sentence about a disk that takes no writes, as after the kernel has found errors on it.
+    pub failure: Option<String>,
 }
 
 /// The free space in bytes below which a disk counts as full. For a small disk, it is a twentieth of the disk's size.
@@ -60,7 +62,8 @@ async fn watch(directory: PathBuf, state: watch::Sender<DiskState>) {
         let path = directory.clone();
         let was_full = state.borrow().full.is_some();
         // A file system that hangs must not block the heartbeats.
-        let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
+        let checks = spawn_blocking(move || (check(&path, was_full), write_failure(&path)));
+        let Ok((checked, failure)) = checks.await else { return };
         let mut delay = MAX_POLL_INTERVAL;
         match checked {
             Ok((Space { free, size }, now)) => {
@@ -74,7 +77,7 @@ async fn watch(directory: PathBuf, state: watch::Sender<DiskState>) {
                 let warning = trend.add(start.elapsed(), free, size).filter(|_| now.is_none());
                 let warning =
                     warning.map(|warning| format!("the disk of {} {warning}; free some space", directory.display()));
-                let now = DiskState { full: now, warning };
+                let now = DiskState { full: now, warning, failure };
                 state.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             }
             Err(error) => tracing::debug!(%error, "cannot read the disk usage"),
@@ -92,6 +95,15 @@ fn poll_interval(free: u64) -> Duration {
 fn check(directory: &Path, was_full: bool) -> std::io::Result<(Space, Option<FullDisk>)> {
     let Space { free, size } = Space::of(directory)?;
     Ok((Space { free, size }, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
+}
+
+/// Tries to create a file without a name, because a file system that has turned read-only after an error need not say so in its flags.
+fn write_failure(directory: &Path) -> Option<String> {
+    use rustix::fs::{Mode, OFlags, open};
+    use rustix::io::Errno;
+    let error = open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).err()?;
+    matches!(error, Errno::ROFS | Errno::IO)
+        .then(|| format!("the disk of {} takes no writes: {error}; `dmesg` may say why", directory.display()))
 }
 
 /// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
@@ -157,5 +169,21 @@ mod tests {
         assert!(!is_full(MIB, 4 * MIB, false), "a small disk is not full from the start");
         assert!(is_full(0, 4 * MIB, false));
         assert!(!is_full(0, 0, false), "nothing is known of some file systems");
+    }
+}
+
+#[cfg(test)]
+mod system {
+    use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+    #[test]
+    fn a_read_only_disk_is_a_failure() {
+        icefield_lab::require::root();
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(super::write_failure(directory.path()), None);
+        mount("tmpfs", directory.path(), "tmpfs", MountFlags::RDONLY, None).unwrap();
+        let failure = super::write_failure(directory.path());
+        unmount(directory.path(), UnmountFlags::empty()).unwrap();
+        assert!(failure.unwrap().contains("takes no writes: Read-only file system"));
     }
 }

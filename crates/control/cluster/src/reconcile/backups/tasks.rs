@@ -100,11 +100,14 @@ fn plan_backup(
     let previous = record.latest().map(|(_, snapshot)| snapshot.volume);
     let volumes = state.backed_up_volumes(subject).into_iter();
     let checked = volumes.map(|(owner, volume)| (check_volume(state, seen, policy, owner, volume), owner, volume));
-    // Retention is per volume, so a replicated service keeps to one replica for as long as it can.
+    // restic reads all files of a volume that is new to it, so a replicated service keeps to one replica for as long as it can.
     let is_short_of_space = |node: &Name| {
         seen.node(node.as_str()).is_some_and(|observed| {
             observed.disk.is_some()
-                || observed.problems.iter().any(|problem| problem.kind == NodeProblemKind::DiskFilling)
+                || observed
+                    .problems
+                    .iter()
+                    .any(|problem| matches!(problem.kind, NodeProblemKind::DiskFilling | NodeProblemKind::DiskFailing))
         })
     };
     let best = checked.min_by_key(|(check, _, VolumeRecord { id, node, .. })| {
