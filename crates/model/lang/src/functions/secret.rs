@@ -38,8 +38,8 @@ pub(crate) static SECRET: Function = Function {
 pub(crate) static FORMAT_SECRET: Function = Function {
     doc: FunctionDoc {
         name: "format_secret",
-        summary: "A value for env that has a secret within it, such as a connection URL. The secret is inserted as it is, without \
-         percent-encoding.",
+        summary: "A value for env that has a secret within it, such as a connection URL. As the password of a URL, the secret \
+         is percent-encoded.",
         parameters: &[
             positional(
                 "format",

@@ -9,6 +9,7 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::{SecretVariables, render_env_file};
 use icefield_spec::{Bytes, InvalidReference, Name, SecretVariable, Unit, expand};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -63,7 +64,18 @@ fn render(
     let secret =
         values.get(name).and_then(SecretValue::text).ok_or_else(|| SecretVariableError::NotText(name.clone()))?;
     let [prefix, suffix] = variable.affixes().map(|text| expand(text, &|name| environment.get(name).cloned()));
-    Ok(SecretEnvValue(Zeroizing::new([prefix?.as_str(), secret, suffix?.as_str()].concat())))
+    Ok(SecretEnvValue(insert(&prefix?, secret, &suffix?)))
+}
+
+/// Puts a secret between two texts. In the user information of a URL, it is percent-encoded (RFC 3986, section 3.2.1).
+fn insert(prefix: &str, secret: &str, suffix: &str) -> Zeroizing<String> {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    let is_user_information =
+        prefix.rsplit_once("://").is_some_and(|(_, user)| !user.contains(['/', '@'])) && suffix.starts_with('@');
+    Zeroizing::new(match is_user_information {
+        true => format!("{prefix}{}{suffix}", utf8_percent_encode(secret, RESERVED)),
+        false => [prefix, secret, suffix].concat(),
+    })
 }
 
 /// An error while passing secrets as environment variables.
@@ -88,3 +100,15 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretEnv
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(crate) struct SecretEnvValue(Zeroizing<String>);
+
+#[cfg(test)]
+mod tests {
+    use super::insert;
+
+    #[test]
+    fn only_the_password_of_a_url_is_percent_encoded() {
+        assert_eq!(*insert("redis://default:", "a/b+c=-", "@cache"), "redis://default:a%2Fb%2Bc%3D-@cache");
+        assert_eq!(*insert("https://hooks.test/", "a/b", "@"), "https://hooks.test/a/b@");
+        assert_eq!(*insert("app:", "a/b", "@tcp(db)/app"), "app:a/b@tcp(db)/app");
+    }
+}
