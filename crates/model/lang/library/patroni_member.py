@@ -29,6 +29,8 @@ PEERS = [name for name in (f"{SERVICE}-{index}" for index in range(3)) if name !
 PLANNED_LINEAGE = int(os.environ["ICEFIELD_LINEAGE"])
 IS_SEED = os.environ["ICEFIELD_MEMBERSHIP"] in ("initial", "seed")
 PASSWORD = os.environ["CLUSTER_PASSWORD"]
+# It tells passwords apart, and is too short to reveal one.
+PASSWORD_TAG = hashlib.sha256(PASSWORD.encode()).hexdigest()[:3]
 SETTINGS = json.loads(Path(os.environ["FILE_SETTINGS_JSON"]).read_text())
 
 PGDATA = Path(os.environ["PGDATA"])
@@ -182,7 +184,17 @@ def peer_url(name):
 
 
 def describe():
-    return {"lineage": load(LINEAGE) or 0, "votes": (load(MEMBERSHIP) or {}).get("votes", False)}
+    return {"lineage": load(LINEAGE) or 0, "votes": (load(MEMBERSHIP) or {}).get("votes", False), "password": PASSWORD_TAG}
+
+
+def check_password():
+    """Fails a rollout of the cluster's password, with which this replica could not reach the others."""
+    for name, peer in responses(PEERS, lambda name: status_of(name, "/member")).items():
+        if peer["password"] != PASSWORD_TAG:
+            sys.exit(
+                f"{name} runs with another {SERVICE}-cluster. To change that secret, stop all replicas: "
+                f"icefield service scale {SERVICE} 0; icefield rollout retry {SERVICE}; icefield service scale {SERVICE} --reset"
+            )
 
 
 def voters(lineage):
@@ -532,6 +544,7 @@ def main():
     for program in ("etcd", "patroni", "openssl"):
         if not shutil.which(program):
             sys.exit(f"three replicas need {program}, which the image lacks")
+    check_password()
     STATE.mkdir(exist_ok=True)
     issue_certificate()
     server = http.server.ThreadingHTTPServer(("", STATUS_PORT), StatusHandler)

@@ -5,6 +5,9 @@ set -eu
 # Debian keeps the server's programs out of PATH.
 for directory in /usr/lib/postgresql/*/bin; do PATH=$directory:$PATH; done
 
+# These settings are meant for the application, and would break backups and checks.
+export PGOPTIONS='-c idle_session_timeout=0 -c statement_timeout=0 -c default_transaction_read_only=off'
+
 # Starts the only server. The arguments are its settings.
 single() {
   prepare

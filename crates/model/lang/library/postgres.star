@@ -11,6 +11,9 @@ RUN apt-get update && apt-get install -y --no-install-recommends etcd-server ope
 
 _RESERVED_SETTINGS = ["port", "listen_addresses", "unix_socket_directories", "data_directory", "synchronous_standby_names", "primary_conninfo"]
 
+# Patroni replaces a lower value by its own default.
+_PATRONI_MINIMA = {"max_connections": 25, "max_locks_per_transaction": 32, "max_replication_slots": 4, "max_wal_senders": 3, "max_worker_processes": 2}
+
 _HBA = """local all all trust
 local replication all trust
 host all all all scram-sha-256
@@ -38,6 +41,10 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     reject_settings(settings, _RESERVED_SETTINGS)
     if settings.get("wal_level") == "minimal":
         fail("backups and standbys need more than wal_level = minimal")
+    for key, least in _PATRONI_MINIMA.items():
+        value = str(settings.get(key, least))
+        if replicas == 3 and (not value.isdigit() or int(value) < least):
+            fail("three replicas need %s = %d or more" % (key, least))
     image = image or _IMAGE
     version = None if package else _official_version(image)
     if idle and replicas != 1:

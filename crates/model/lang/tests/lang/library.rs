@@ -57,6 +57,7 @@ fn errors_lead_to_the_users_file() {
         ("postgres('db', settings = {'port': 1})", "managed by this module"),
         ("postgres('db', volumes = {'data': volume()})", "declared by `size` and `backup`"),
         ("postgres('db', replicas = 3, image = 'postgres:17-alpine')", "a Debian variant"),
+        ("postgres('db', replicas = 3, settings = {'max_connections': 20})", "max_connections = 25 or more"),
         ("s3_store('files', bucket = 'a b')", "invalid bucket name"),
         ("service('web', run = exec(['true']), env = {'URL': postgres('db').url})", "unknown variable $DB_HOST"),
         ("format_secret('{}{}', secret('a'))", "exactly once"),

@@ -368,7 +368,7 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         let operator = cluster.operator();
         let processes =
             || operator.run(r#"for name in db cache files; do icefield status $name --json; done | grep '"pid"'"#);
-        cluster.acknowledged();
+        let restored = cluster.acknowledged().pop_last().unwrap();
         let before = (processes(), cluster.client_errors());
         let old = cluster.exec("client", "echo $DATABASE_URL -u $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY");
         let (database_url, s3_login) = old.trim().split_once(' ').unwrap();
@@ -387,7 +387,7 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         valkey(&format!("-u {cache_url} get key 2>&1 | grep WRONGPASS"));
         s3(&format!("{s3_login} 2>&1 | grep 403"));
         assert_eq!(s3(""), "before");
-        cluster.assert_stored(&cluster.acknowledged());
+        cluster.assert_stored(&cluster.acknowledged().split_off(&restored));
         assert_eq!((processes(), cluster.client_errors()), before);
     }
 }

@@ -26,7 +26,7 @@ struct Database {
 
 type Operation = (&'static str, fn(&mut Database));
 
-const OPERATIONS: [Operation; 11] = [
+const OPERATIONS: [Operation; 12] = [
     ("change a setting", Database::change_setting),
     ("shrink and grow", Database::shrink_and_grow),
     ("patch all nodes", Database::patch_nodes),
@@ -37,6 +37,7 @@ const OPERATIONS: [Operation; 11] = [
     ("restore with a machine down", Database::restore),
     ("hang the primary", Database::hang_primary),
     ("rotate the password", Database::rotate_password),
+    ("change the cluster's password", Database::change_cluster_password),
     ("damage a standby", Database::damage_standby),
 ];
 
@@ -117,11 +118,21 @@ client([db], {{"DATABASE_URL": db.url}})"#
         let before = (self.timeline(), self.cluster.client_errors());
         let old = self.cluster.exec("client", "printf %s $DATABASE_URL");
         let password = format!("p{}", now());
-        self.run(&format!("echo {password} | icefield secret set db-password"));
-        self.cluster.exec("client", &format!("echo $DATABASE_URL | grep :{password}@"));
+        self.run(&format!("echo {password}/+= | icefield secret set db-password"));
+        self.cluster.exec("client", &format!("echo $DATABASE_URL | grep :{password}%2F%2B%3D@"));
         self.cluster.exec("client", &format!("/opt/run psql {old} -c SELECT 2>&1 | grep authentication.failed"));
         self.check();
         assert_eq!((self.timeline(), self.cluster.client_errors()), before, "a write has failed");
+    }
+
+    fn change_cluster_password(&mut self) {
+        self.run(&format!("echo p{} | icefield secret set db-cluster", now()));
+        let steps = "icefield service scale db 0; icefield rollout retry db; icefield service scale db --reset";
+        wait_for("the advice", || self.cluster.operator().try_run(&format!("icefield logs db | grep -F '{steps}'")));
+        self.check();
+        self.wait_for_condition("the rollout of db was rolled back");
+        self.run(steps);
+        self.run("icefield rollout status db");
     }
 
     fn damage_standby(&mut self) {
