@@ -230,7 +230,7 @@ job("count", namespace = "team", uses = ["db"], cpu = "10m", memory = "16MiB",
         |more: &[&str]| environment.ok(["secret", "set", "key", "--file", value.to_str().unwrap()].iter().chain(more));
     assert!(!set(&[]).contains("rolling out to"), "nothing of no namespace has it");
     let printed = set(&["--namespace", "team"]);
-    assert!(printed.ends_with("; pending until the next apply for team/count\n"), "{printed}");
+    assert!(printed.contains("; pending until the next apply for team/count\n"), "{printed}");
     let list = environment.json(["secret", "list", "--json"]);
     let names: Vec<&Value> = list["secrets"].as_array().unwrap().iter().map(|secret| &secret["namespace"]).collect();
     assert_eq!(names, [&Value::Null, &"team".into()], "{list}");

@@ -78,6 +78,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                         of("pending until the next apply for", &response.kept)
                     ),
                 })?;
+                if response.changed && !response.kept.is_empty() {
+                    output::line("until then, a server that accepts all versions in use still accepts the old one")?;
+                }
             }
             SecretCommand::List { json } => {
                 let list = client.secrets().await?;

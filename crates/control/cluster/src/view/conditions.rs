@@ -189,7 +189,10 @@ fn quorum_at_risk(seen: &Observations) -> Option<Condition> {
     if working == all || working > all / 2 + 1 {
         return None;
     }
-    let message = format!("quorum at risk: only {working} of {all} servers can vote, so no other may fail");
+    let message = match working > all / 2 {
+        true => format!("quorum at risk: only {working} of {all} servers can vote, so no other may fail"),
+        false => format!("only {working} of {all} servers can vote, which is no quorum; bring the others back"),
+    };
     Some(Condition::new(ConditionKind::QuorumAtRisk, Page, "cluster".into(), message))
 }
 

@@ -162,7 +162,9 @@ impl NodeState {
         let waiting = &self.waiting;
         let messages = &self.messages;
         let report = |(id, replica): (&ReplicaId, &mut Replica)| {
-            let waiting_reason = held.get(id).or_else(|| waiting.get(id));
+            // What the next process waits for must not hide why this one fails its check.
+            let waiting_reason =
+                held.get(id).or_else(|| waiting.get(id).filter(|_| replica.state() != ReplicaState::Unhealthy));
             let incarnation = replica.incarnation.as_ref().or(replica.waiting_for.as_ref())?;
             let revision = incarnation.revision;
             let restart = incarnation.restart;

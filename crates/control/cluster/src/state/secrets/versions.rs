@@ -1,4 +1,4 @@
-//! Which versions of a secret are kept, and which of them are in use.
+//! The versions of a secret that are kept, and those that are in use.
 //!
 //! A server accepts all versions in use of its clients' password, so that the clients can change over one by one.
 

@@ -33,7 +33,9 @@ pub struct StoreCopy {
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 pub enum StoreError {
-    #[error("that revision of {service} runs with {valid}, not with {count}; change `replicas` in the file instead")]
+    #[error(
+        "that revision of {service} runs with {valid}, not with {count}; correct the file, or apply the earlier one again"
+    )]
     Count { service: ServiceName, valid: String, count: u32 },
     #[error(
         "the data of {service} has {setting} = {fixed:?}, which cannot change to {declared:?}; change it back, or declare a second \
