@@ -330,8 +330,10 @@ fn unhealthy(state: &State, seen: &Observations, service: &ServiceStatus) -> Opt
                     && replica.node.as_ref().is_none_or(|node| state.is_available(node))
         })
     };
-    let mut unexpected = service.replicas.iter().filter(is_known).filter(|replica| !is_excused(replica));
-    let failing = unexpected.find(|replica| !replica.state.is_successful())?;
+    let unexpected = service.replicas.iter().filter(is_known).filter(|replica| !is_excused(replica));
+    // A replica without its node is the likelier cause: the survivor of a store fails because it has no quorum.
+    let has_node = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| state.is_available(node));
+    let failing = unexpected.filter(|replica| !replica.state.is_successful()).min_by_key(has_node)?;
     let cause = describe(failing);
     let condition = match healthy {
         0 => new(ConditionKind::ServiceDown, Page, format!("{name} has no healthy replica ({cause})")),

@@ -147,3 +147,22 @@ fn the_survivor_of_two_releases_restarts_as_the_seed() {
     world.until(10_000, World::is_settled);
     assert_eq!(data_of(&world, "db/1"), data);
 }
+
+#[test]
+fn a_survivor_without_a_quorum_does_not_hide_the_way_out() {
+    let mut world = World::settled(&database("v1", 3));
+    let [survivor, lost @ ..] = ["db/0", "db/1", "db/2"].map(|replica| world.node_of(replica).unwrap());
+    for node in &lost {
+        world.agents.get_mut(node).unwrap().lose_power();
+    }
+    world.until(600_000, |world| lost.iter().all(|node| world.state.nodes[node].lost));
+    for process in world.agents.get_mut(&survivor).unwrap().processes.values_mut() {
+        process.is_joining = true;
+        process.active = Some(false);
+        process.crash(world.now);
+    }
+    world.run(2_000);
+    let conditions = world.status().conditions;
+    let mut hints = conditions.iter().filter_map(|condition| condition.hint.as_ref());
+    assert!(hints.any(|hint| hint.contains("continues with db/0")), "{conditions:#?}");
+}
