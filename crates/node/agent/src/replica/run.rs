@@ -35,7 +35,7 @@ pub(crate) struct Run {
     pub(crate) unit_failures: Option<Box<icefield_api::UnitFailures>>,
 }
 
-/// How far the versions of live secrets have come, each as in [`TemplateRevision::secret_versions`].
+/// The progress of the versions of live secrets, each as in [`TemplateRevision::secret_versions`].
 #[derive(Debug)]
 pub(crate) struct SecretProgress {
     /// Those that were in the files when the last readiness check ended, and so before the next one began.
