@@ -55,7 +55,11 @@ mod platforms {
         let mut cluster = SecureCluster::start();
         let token = cluster.token(&["auth", "join-token", "create"]);
         cluster.environment.write("bin/podman", PODMAN);
-        cluster.agent_after("n1", &["--join", &token], "chmod +x bin/podman; PATH=$PWD/bin:$PATH");
+        cluster.agent_after(
+            "n1",
+            &["--join", &token],
+            "chmod +x bin/podman; PATH=$PWD/bin:$PATH; unset ICEFIELD_NO_DRIVER_CHECKS",
+        );
         cluster.environment.write("icefield.star", "cluster('c')\nnode('n1')");
         cluster.environment.ok(["apply", "--yes"]);
         let status = || cluster.environment.ok(["status", "--json"]);
