@@ -52,7 +52,10 @@ check() {
   echo "$keys" | while read -r key secret; do
     responds "s3.configure -user=$key -access_key=$key -secret_key='$secret' -actions=Admin -apply" '"credentials"'
   done
-  for file in $(shell 'fs.ls /etc/iam/identities' 2>/dev/null); do
+  files=$(shell 'fs.ls /etc/iam/identities' 2>/dev/null)
+  # After a failed listing, the old keys would count as revoked.
+  case $files in *admin.json*) ;; *) return 1 ;; esac
+  for file in $files; do
     key=${file%.json}
     case $key in admin-v*) ;; *) continue ;; esac
     case $keys in *"$key "*) ;; *) responds "s3.configure -user=$key -delete -apply" '"credentials"' ;; esac
