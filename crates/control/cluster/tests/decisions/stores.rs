@@ -95,6 +95,20 @@ fn a_failed_growth_leaves_the_single_server_running_and_is_not_rolled_back() {
 }
 
 #[test]
+fn a_failed_shrink_returns_to_the_good_revision_with_one_replica() {
+    let mut world = after_a_failover();
+    let (good, data) = (world.state.services["db"].target, data_of(&world, "db/2"));
+    world.apply(&database("v2-crash", 1));
+    world.until(120_000, |world| world.state.services["db"].rollout.state == RolloutState::RolledBack);
+    assert_eq!((world.healthy("db"), world.state.services["db"].target), (1, good));
+    assert_eq!(world.state.services["db"].restarts.len(), 1, "its first process may still wait for its peers");
+    assert!(matches!(scale(&mut world, Some(0)), Applied::Done(_)));
+    assert!(matches!(scale(&mut world, None), Applied::Done(_)));
+    change(&mut world, &database("v1", 3));
+    assert_eq!((world.healthy("db"), data_of(&world, "db/2")), (3, data));
+}
+
+#[test]
 fn changes_that_do_not_fit_the_data_are_refused() {
     let mut world = World::settled(&database("v1", 3));
     assert_refused(scale(&mut world, Some(2)), "runs with 3 replicas, not with 2");

@@ -26,9 +26,10 @@ struct Database {
 
 type Operation = (&'static str, fn(&mut Database));
 
-const OPERATIONS: [Operation; 12] = [
+const OPERATIONS: [Operation; 13] = [
     ("change a setting", Database::change_setting),
     ("shrink and grow", Database::shrink_and_grow),
+    ("shrink with an invalid setting", Database::fail_to_shrink),
     ("patch all nodes", Database::patch_nodes),
     ("fill the primary's disk", Database::fill_disk),
     ("lose the primary's machine", Database::lose_one_machine),
@@ -155,6 +156,14 @@ client([db], {{"DATABASE_URL": db.url}})"#
         self.resize(1);
         let refusal = self.cluster.operator().try_run("icefield service scale db 2").unwrap_err();
         assert!(refusal.contains("runs with 1 replica"), "{refusal}");
+        self.resize(3);
+    }
+
+    fn fail_to_shrink(&mut self) {
+        let edit = r#"sed -i 's/replicas = 3/replicas = 1/; s/"max_wal_size"/"no_such_setting"/' icefield.star"#;
+        self.run(&format!("{edit}; icefield apply --yes --timeout 290s || test $? = 3"));
+        self.wait_for_condition("the rollout of db was rolled back");
+        self.check();
         self.resize(3);
     }
 

@@ -35,8 +35,12 @@ impl State {
 
     /// Drops the restart of a replica that is placed, because it gets a new process anyway.
     pub(in crate::state) fn forget_restart(&mut self, replica: &ReplicaId) {
+        // A rollback may return to the revision of a process that still runs; see `restart_seed`.
+        let is_kept = self.store(&replica.service).is_some();
         if let Some(record) = self.services.get_mut(&replica.service) {
-            record.restarts.remove(&replica.index);
+            if !is_kept {
+                record.restarts.remove(&replica.index);
+            }
             record.queued_restarts.remove(&replica.index);
             if record.rollout.restart.is_some() {
                 record.rollout.advanced.insert(replica.index);

@@ -64,6 +64,9 @@ impl State {
             RolloutStep::Finish => rolled.finish(replicas as u64)?,
             RolloutStep::Fail { reason } => rolled.fail(&placed, reason, obstacle),
         };
+        if matches!(event, RolloutEvent::Failed { back_to: Some(_), .. }) {
+            self.restart_seed(version, at, service);
+        }
         let services = [service.clone()].into();
         self.forget_units(&services);
         let mut events = EventBatch::new(at);
@@ -80,7 +83,7 @@ impl State {
         let Some((store, declared)) = store.zip(declared) else { return Ok(()) };
         // A stopped store must be able to start again.
         let least = declared.unit.store.as_ref().and_then(|store| store.replicas.first().copied());
-        self.volumes.check_store(service, store, declared.replicas.max(least.unwrap_or(0)))
+        self.volumes.check_former_store(service, store, declared.replicas.max(least.unwrap_or(0)))
     }
 
     /// Rejects a step that was decided before the service's spec or its rollout changed.

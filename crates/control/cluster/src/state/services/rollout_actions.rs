@@ -73,6 +73,9 @@ impl State {
             RolloutAction::Undo => undo(record, service, None, (replicas, &placed), at)?,
             RolloutAction::UndoTo(to) => undo(record, service, Some(to), (replicas, &placed), at)?,
         };
+        if back_to.is_some() {
+            self.restart_seed(version, at, service);
+        }
         self.forget_versions();
         self.log(at, EventDetails::Rollout { subject: subject(), event });
         Ok(Effect::Basis)

@@ -130,7 +130,7 @@ impl State {
             let is_same = |former: &Service| Service { replicas: service.replicas, ..former.clone() } == *service;
             let record = self.services.get(name).filter(|_| before.services.get(name).is_some_and(is_same));
             if let Some(store) = record.and_then(|record| record.target_unit()?.store.as_ref()) {
-                volumes.check_store(name, store, service.replicas)?;
+                volumes.check_former_store(name, store, service.replicas)?;
             }
         }
         if is_rollback {

@@ -82,6 +82,20 @@ impl VolumeTable {
         if !store.allows(count) {
             return Err(StoreError::Count { service: service.clone(), valid: store.describe_replicas(), count });
         }
+        self.check_data(service, store)
+    }
+
+    /// Like [`Self::check_store`], for a revision that is no longer declared. It may also run alone, as every seed must be able to.
+    pub(in crate::state) fn check_former_store(
+        &self,
+        service: &ServiceName,
+        store: &Store,
+        count: u32,
+    ) -> Result<(), StoreError> {
+        if count == 1 { self.check_data(service, store) } else { self.check_store(service, store, count) }
+    }
+
+    fn check_data(&self, service: &ServiceName, store: &Store) -> Result<(), StoreError> {
         let records = self.of_service(service).map(|(_, record)| record);
         let mut with_data = records.filter(|record| record.is_current() && !record.is_new());
         with_data.try_for_each(|record| check_immutable(service, record, store))
@@ -274,12 +288,25 @@ impl State {
             }
         });
         self.log(at, EventDetails::Volume(VolumeEvent::Seeded { owner: member(name, seed) }));
-        // A program that expects others must learn that they are gone, unless a rollout is about to replace it.
-        let count = self.spec.as_ref().and_then(|spec| spec.services.get(name)).map_or(0, |service| service.replicas);
+        // A program that expects others must learn that they are gone, unless a rollout is about to replace it by one that does not.
         let running = self.placed_unit(&ReplicaId::new(name.clone(), seed)).and_then(|unit| unit.store.as_ref());
-        if running.is_some_and(|store| store.allows(count) && store.is_replicated()) {
+        if running.is_some_and(Store::is_replicated) && self.target_store(name).is_some_and(Store::is_replicated) {
             self.request_restarts(version, at, name, &[seed]);
         }
+    }
+
+    /// Restarts a seed that is rolled back to a revision for more replicas. If its agent could not start the other revision, it has kept
+    /// the process that waits for its peers.
+    pub(in crate::state) fn restart_seed(&mut self, version: StateVersion, at: Timestamp, name: &ServiceName) {
+        let copies: Vec<ReplicaIndex> = self.volumes.copies(name).into_keys().collect();
+        let is_single = self.store(name).is_some_and(|store| !store.is_replicated());
+        if is_single && copies.len() == 1 && self.target_store(name).is_some_and(Store::is_replicated) {
+            self.request_restarts(version, at, name, &copies);
+        }
+    }
+
+    fn target_store(&self, name: &ServiceName) -> Option<&Store> {
+        self.services.get(name)?.target_unit()?.store.as_ref()
     }
 
     /// Makes the attached volumes of `owner` the only copy of its store. Returns the other replicas that it has taken off their nodes.
