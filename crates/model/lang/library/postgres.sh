@@ -129,7 +129,7 @@ FULL JOIN (SELECT rolname::text, rolcanlogin FROM pg_roles WHERE rolname ~ ('^' 
   ALTER ROLE postgres PASSWORD NULL;
 \endif
 SQL
-  echo "$passwords" >/tmp/passwords.json
+  printf %s "$passwords" >/tmp/passwords.json
 }
 
 # Clients get a new password once the health check has passed with it.

@@ -26,7 +26,7 @@ serve() {
 }
 
 shell() {
-  echo "$1" | weed shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888
+  printf '%s\n' "$1" | weed shell -master=127.0.0.1:9333 -filer=127.0.0.1:8888
 }
 
 # `weed shell` exits with 0 even if its command fails, so this looks at the output. Arguments: a command, and text to expect.
@@ -49,8 +49,8 @@ check() {
   [ -e /tmp/ready ]
   keys=$(cat "$FILE_KEYS")
   if [ "$keys" = "$(cat /tmp/keys 2>/dev/null)" ]; then return; fi
-  echo "$keys" | while read -r key secret; do
-    responds "s3.configure -user=$key -access_key=$key -secret_key='$secret' -actions=Admin -apply" '"credentials"'
+  printf '%s\n' "$keys" | while read -r key secret; do
+    responds "s3.configure -user=$key -access_key=$key -secret_key=$secret -actions=Admin -apply" '"credentials"'
   done
   files=$(shell 'fs.ls /etc/iam/identities' 2>/dev/null)
   # After a failed listing, the old keys would count as revoked.
@@ -60,7 +60,7 @@ check() {
     case $key in admin-v*) ;; *) continue ;; esac
     case $keys in *"$key "*) ;; *) responds "s3.configure -user=$key -delete -apply" '"credentials"' ;; esac
   done
-  echo "$keys" >/tmp/keys
+  printf %s "$keys" >/tmp/keys
 }
 
 "$@"

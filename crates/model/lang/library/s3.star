@@ -3,8 +3,8 @@
 load("common.star", "data_volume", "declare", "host_of", "password_of", "program")
 
 # An access key has only one secret key, so each version has an access key of its own. "admin" has the newest.
-_KEYS = """{%% for each in %s %%}admin-v{{ each.version }} {{ each.value }}
-{%% if loop.last %%}admin {{ each.value }}{%% endif %%}{%% endfor %%}
+_KEYS = r"""{%% for each in %s %%}{%% set quoted = "'" ~ each.value | replace("'", "'\\''") ~ "'" %%}admin-v{{ each.version }} {{ quoted }}
+{%% if loop.last %%}admin {{ quoted }}{%% endif %%}{%% endfor %%}
 """
 
 def s3_store(name, bucket = "data", image = "docker.io/chrislusf/seaweedfs:4.18", package = None, size = None, backup = True, **options):

@@ -357,6 +357,8 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         assert_eq!(cluster.exec("client", grpc), "refused\n");
         cluster.exec("client", "/opt/run psql postgresql://app:wrong@$DB_HOST 2>&1 | grep authentication.failed");
 
+        // The session that holds a backup's replication slot is idle.
+        cluster.exec("db", r#"psql -c "ALTER DATABASE postgres SET idle_session_timeout = 10""#);
         cluster.operator().run("for name in db cache files; do icefield backup create $name/0; done");
         let later = write("later").pop_last().unwrap();
         cluster.operator().run("for name in db cache files; do icefield backup restore $name --yes; done");
@@ -387,6 +389,12 @@ client([db, cache, files], files.env | {"DATABASE_URL": db.url, "CACHE_URL": cac
         valkey(&format!("-u {cache_url} get key 2>&1 | grep WRONGPASS"));
         s3(&format!("{s3_login} 2>&1 | grep 403"));
         assert_eq!(s3(""), "before");
+
+        operator
+            .run(r#"for name in db cache files; do printf %s "a'b\"c\n@" | icefield secret set $name-password; done"#);
+        operator.run("icefield rollout status client");
+        let cache_url = cluster.exec("client", "printf %s $CACHE_URL");
+        assert_eq!((s3(""), valkey(&format!("-e -u {cache_url} get key"))), ("before".into(), "before\n".into()));
         cluster.assert_stored(&cluster.acknowledged().split_off(&restored));
         assert_eq!((processes(), cluster.client_errors()), before);
     }
