@@ -1,7 +1,7 @@
 //! Debounces conditions into alerts, and computes the changes to send to each receiver.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use icefield_api::{Condition, ConditionKind};
@@ -51,7 +51,7 @@ impl Debounce {
     }
 
     /// Updates pending and firing alerts from the `present` conditions. Metric-based alerts are not resolved until this leader
-    /// `has_measurements`. A silenced condition does not begin to fire, and is not updated.
+    /// `has_measurements`, nor those of a node while it is lost. A silenced condition does not begin to fire, and is not updated.
     pub(super) fn update(
         &mut self,
         present: Vec<Condition>,
@@ -59,6 +59,8 @@ impl Debounce {
         has_measurements: bool,
         now: Instant,
     ) {
+        let lost = present.iter().filter(|condition| condition.kind == ConditionKind::NodeLost);
+        let lost: BTreeSet<String> = lost.map(|condition| condition.subject.clone()).collect();
         for condition in present {
             let new = || Tracked {
                 condition: condition.clone(),
@@ -82,8 +84,8 @@ impl Debounce {
             tracked.is_firing |= is_measured(condition.kind) || now - tracked.first_seen >= DEBOUNCE_DELAY;
             tracked.condition = condition;
         }
-        self.0.retain(|(kind, _), tracked| {
-            let is_unknown = is_measured(*kind) && !has_measurements;
+        self.0.retain(|(kind, subject), tracked| {
+            let is_unknown = is_measured(*kind) && !has_measurements || lost.contains(subject);
             tracked.last_seen == now || tracked.is_firing && (is_unknown || now - tracked.last_seen < DEBOUNCE_DELAY)
         });
     }
@@ -163,6 +165,17 @@ mod tests {
         let mut debounce = Debounce::new([lost(1), burning.clone()].into_iter(), start);
         debounce.update(Vec::new(), |_| false, false, start + DEBOUNCE_DELAY * 3);
         assert_eq!(debounce.firing(), [burning]);
+        debounce.update(Vec::new(), |_| false, true, start + DEBOUNCE_DELAY * 4);
+        assert_eq!(debounce.firing(), []);
+    }
+
+    #[test]
+    fn losing_a_node_resolves_none_of_its_alerts() {
+        let start = Instant::now();
+        let filling = Condition { kind: ConditionKind::DiskFilling, ..lost(1) };
+        let mut debounce = Debounce::new([filling.clone()].into_iter(), start);
+        debounce.update(vec![lost(1)], |_| false, true, start + DEBOUNCE_DELAY * 2);
+        assert_eq!(debounce.firing(), [filling]);
         debounce.update(Vec::new(), |_| false, true, start + DEBOUNCE_DELAY * 4);
         assert_eq!(debounce.firing(), []);
     }
