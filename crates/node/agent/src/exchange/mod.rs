@@ -149,9 +149,16 @@ impl Exchange {
             clear_when_idle: true,
             ..Limits::default()
         };
-        let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
+        let cache = Cache { store, closures: Some(self.clone()), ..read_only_cache(info, None, limits) };
+        let sweep = async move {
+            loop {
+                tokio::time::sleep(UNUSED_TTL).await;
+                let _guard = self.start_lock.lock().await;
+                self.delete_unused();
+            }
+        };
         match Server::from_listener(listener, cache) {
-            Ok(server) => server.run_until(security, std::future::pending()).await,
+            Ok(server) => server.run_until(security, sweep).await,
             Err(error) => tracing::error!(%error, "cannot serve closures to peers"),
         }
     }
