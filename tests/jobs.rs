@@ -228,7 +228,7 @@ job("count", namespace = "team", uses = ["db"], cpu = "10m", memory = "16MiB",
     let value = environment.write("value", "summer");
     let set =
         |more: &[&str]| environment.ok(["secret", "set", "key", "--file", value.to_str().unwrap()].iter().chain(more));
-    assert!(!set(&[]).contains("rolling out to"), "nothing of no namespace has it");
+    assert!(!set(&[]).contains("updating"), "nothing of no namespace has it");
     let printed = set(&["--namespace", "team"]);
     assert!(printed.contains("; pending until the next apply for team/count\n"), "{printed}");
     let list = environment.json(["secret", "list", "--json"]);

@@ -231,7 +231,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
 
     // A new value is rolled out. If the service does not work with it, the previous value is restored.
     let answer = set(&cluster, &["db-password"], SECOND);
-    assert!(answer.stdout.contains("rolling out to web"), "{answer:#?}");
+    assert!(answer.stdout.contains("updating web"), "{answer:#?}");
     for replica in ["web/0", "web/1"] {
         wait_for("the new value", || has_log(&cluster, replica, &[format!("variable {}", short_hash(SECOND))]));
     }

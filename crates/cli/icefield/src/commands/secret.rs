@@ -74,7 +74,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                     false => format!("{name} is unchanged (version {version})"),
                     true => format!(
                         "{name} is set (version {version}){}{}",
-                        of("rolling out to", &response.services),
+                        of("updating", &response.services),
                         of("pending until the next apply for", &response.kept)
                     ),
                 })?;

@@ -30,9 +30,8 @@ pub(super) fn find<'a>(all: &'a [Condition], kind: ConditionKind, object: &str, 
 
 /// Returns the kinds of a machine's conditions, for a table whose other columns do not show them.
 pub(super) fn notes(all: &[Condition], object: &str, name: &str) -> Vec<String> {
-    use ConditionKind::{DiskPressure, LimitsUnenforced, LogSinkFailing, NodeLost, ServerLost};
+    use ConditionKind::{DiskPressure, LogSinkFailing, NodeLost, ServerLost};
     let own = all.iter().filter(|condition| condition.is_about(object, name)).map(|condition| condition.kind);
-    let not_shown =
-        own.filter(|kind| !matches!(kind, DiskPressure | LimitsUnenforced | LogSinkFailing | NodeLost | ServerLost));
+    let not_shown = own.filter(|kind| !matches!(kind, DiskPressure | LogSinkFailing | NodeLost | ServerLost));
     not_shown.map(|kind| kind.to_string()).collect()
 }

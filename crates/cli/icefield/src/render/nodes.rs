@@ -83,7 +83,8 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
     if nodes.is_empty() {
         return String::new();
     }
-    let unenforced_limits_warning = unenforced_limits_warning(nodes);
+    let has_condition = all.iter().any(|condition| condition.kind == ConditionKind::LimitsUnenforced);
+    let unenforced_limits_warning = unenforced_limits_warning(nodes).filter(|_| !has_condition);
     let mut table = Table::new(["NODE", "STATE", "REPLICAS", "CPU", "MEMORY", "ADDRESS", "LABELS", "NOTE"]);
     for node in nodes {
         let full = conditions::find(all, ConditionKind::DiskPressure, "node", node.name.as_str());
@@ -104,7 +105,7 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
             format!("{} of {}", amount(node.memory_used), amount(node.memory)),
             node.address.clone().unwrap_or_default(),
             labels.join(" "),
-            note(node, all, unenforced_limits_warning.is_some()),
+            note(node, all, has_condition || unenforced_limits_warning.is_some()),
         ]);
     }
     let limits =

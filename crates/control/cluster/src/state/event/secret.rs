@@ -57,7 +57,7 @@ impl SecretEvent {
                 };
                 format!(
                     "set: version {version}{}{}",
-                    of("rolling out to", now),
+                    of("updating", now),
                     of("pending until the next apply for", later)
                 )
             }

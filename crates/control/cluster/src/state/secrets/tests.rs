@@ -180,10 +180,7 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     let (takers, keepers) = sample.state.consumers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
     let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
-    assert_eq!(
-        reported.message(),
-        "set: version 2; rolling out to web, report; pending until the next apply for migrate"
-    );
+    assert_eq!(reported.message(), "set: version 2; updating web, report; pending until the next apply for migrate");
 }
 
 #[test]
