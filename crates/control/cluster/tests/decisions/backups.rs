@@ -43,7 +43,7 @@ pub(crate) fn backups(world: &World, of: &str) -> Backups {
 }
 
 #[test]
-fn a_requested_backup_deletes_no_snapshot() {
+fn no_snapshot_is_deleted_by_a_requested_backup_or_in_a_damaged_repository() {
     let mut world = World::settled(&one_database(2, to_directory("/a")));
     let keeps_all = |world: &mut World| {
         let tasks =
@@ -55,6 +55,14 @@ fn a_requested_backup_deletes_no_snapshot() {
     };
     assert!(!keeps_all(&mut world), "the first scheduled one");
     request(&mut world, "db/0", BackupKind::Backup);
+    assert!(keeps_all(&mut world));
+
+    world.restic.fault = Some(BackupCause::Damaged);
+    request(&mut world, "db", BackupKind::Verify);
+    world.until(5_000, |world| world.status().backups[0].damaged);
+    world.restic.fault = None;
+    // Another policy schedules a backup.
+    world.apply(&one_database(2, BackupPolicy { verify: None, ..to_directory("/a") }));
     assert!(keeps_all(&mut world));
 }
 

@@ -120,7 +120,9 @@ fn plan_backup(
     let repository = targets::repository(state, record, active, &volume.node, new_id).map_err(Obstacle::Failed)?;
     let dump = owner.replica().zip(policy.dump.clone()).map(|(replica, dump)| PlannedDump { replica, dump });
     // A user who asks for a backup may be about to repair something, and must not lose the snapshot from before the damage.
-    let keep = (!state.backups.requests.contains(&(subject.clone(), BackupKind::Backup))).then_some(policy.keep);
+    let is_requested = state.backups.requests.contains(&(subject.clone(), BackupKind::Backup));
+    // In a damaged repository, a new snapshot reuses the damaged data, and an old one may be the last that can be restored.
+    let keep = (!is_requested && !repository.damaged).then_some(policy.keep);
     let action = BackupAction::Backup { volume: volume.id, initialize: !repository.initialized, keep, dump };
     let task = new_task(subject, &repository, &volume.node, action, now);
     Ok(TaskRecord { volume: BackupSubject::new(owner, &volume.key), ..task })
