@@ -5,7 +5,10 @@ set -eu
 serve() {
   {
     until configure; do sleep 1; done
-    touch /tmp/ready
+    while :; do
+      update_keys || true
+      sleep 2
+    done
   } &
 
   # The official image has a filer.toml that keeps the metadata outside of the volume. One in the working directory takes precedence.
@@ -44,21 +47,25 @@ configure() {
     { responds s3.bucket.list "$(printf ' %s\t' "$BUCKET")" || responds "s3.bucket.create -name=$BUCKET" 'created bucket'; }
 }
 
-# Clients get a new key once this has passed with it. A static configuration file could not revoke an old one.
+# Clients get a new key once this has passed with it.
 check() {
-  [ -e /tmp/ready ]
+  [ "$(cat "$FILE_KEYS")" = "$(cat /tmp/keys 2>/dev/null)" ]
+}
+
+# A static configuration file could not revoke an old key. On a busy machine, this takes longer than a check may.
+update_keys() {
+  if check; then return; fi
   keys=$(cat "$FILE_KEYS")
-  if [ "$keys" = "$(cat /tmp/keys 2>/dev/null)" ]; then return; fi
   printf '%s\n' "$keys" | while read -r key secret; do
-    responds "s3.configure -user=$key -access_key=$key -secret_key=$secret -actions=Admin -apply" '"credentials"'
-  done
+    responds "s3.configure -user=$key -access_key=$key -secret_key=$secret -actions=Admin -apply" '"credentials"' || exit 1
+  done || return 1
   files=$(shell 'fs.ls /etc/iam/identities' 2>/dev/null)
   # After a failed listing, the old keys would count as revoked.
   case $files in *admin.json*) ;; *) return 1 ;; esac
   for file in $files; do
     key=${file%.json}
     case $key in admin-v*) ;; *) continue ;; esac
-    case $keys in *"$key "*) ;; *) responds "s3.configure -user=$key -delete -apply" '"credentials"' ;; esac
+    case $keys in *"$key "*) ;; *) responds "s3.configure -user=$key -delete -apply" '"credentials"' || return 1 ;; esac
   done
   printf %s "$keys" >/tmp/keys
 }

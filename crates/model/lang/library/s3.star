@@ -36,7 +36,8 @@ def s3_store(name, bucket = "data", image = "docker.io/chrislusf/seaweedfs:4.18"
         ports = {"s3": 8333},
         memory = "512MiB",
         liveness = http("/healthz", port = "s3", interval = "10s", timeout = "10s", threshold = 6, grace = "5m"),
-        health = command(["sh", "$FILE_S3_SH", "check"], interval = "5s", timeout = "10s", grace = "5m"),
+        # This fails while new keys are installed, and the old ones still work then.
+        health = command(["sh", "$FILE_S3_SH", "check"], interval = "5s", timeout = "10s", threshold = 60, grace = "5m"),
         stop_grace = "30s",
     ), options)
     url = "http://%s:8333" % host_of(name)
