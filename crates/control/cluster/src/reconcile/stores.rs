@@ -89,7 +89,7 @@ pub(super) fn next_to_retire(
     };
     if !views.iter().any(leads) {
         return Err(format!(
-            "an active replica, which has the last writes; to choose a copy yourself, drain the nodes of the others and run \
+            "an active replica, which has the last writes; to choose a copy yourself, drain the nodes of the others with --force, and run \
              `icefield volume release {name}/N` for them"
         ));
     }

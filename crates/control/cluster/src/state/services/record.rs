@@ -123,6 +123,9 @@ impl ServiceRecord {
     pub fn desired_revision(&self, index: ReplicaIndex, current: Option<Revision>) -> Revision {
         let advanced = || self.rollout.from.is_none() || self.rollout.advanced.contains(&index);
         let current = current.filter(|revision| self.units.contains_key(revision));
+        if let Some(former) = self.revision_while_shrinking(current) {
+            return former;
+        }
         match self.rollout.state {
             _ if self.rollout.is_extra(index) => current.unwrap_or(self.target),
             RolloutState::Done | RolloutState::RolledBack => self.target,
@@ -134,6 +137,21 @@ impl ServiceRecord {
             RolloutState::Failed | RolloutState::Superseded if advanced() => self.target,
             RolloutState::Failed | RolloutState::Superseded => current.or(self.good).unwrap_or(self.target),
         }
+    }
+
+    /// Returns the revision for a member of a store that still has more members than the target can run with. One that starts meanwhile
+    /// must join the others, because they may need it to elect a primary.
+    fn revision_while_shrinking(&self, current: Option<Revision>) -> Option<Revision> {
+        let members = u32::try_from(self.own.as_ref()?.len()).ok()?;
+        let is_outnumbered = |revision: &Revision| {
+            let store = self.units.get(revision).and_then(|planned| planned.unit.store.as_ref());
+            store.is_some_and(|store| store.replicas.last() < Some(&members))
+        };
+        if !is_outnumbered(&self.target) {
+            return None;
+        }
+        let former = self.good.into_iter().chain(self.units.keys().copied());
+        current.or_else(|| former.into_iter().find(|revision| !is_outnumbered(revision)))
     }
 
     /// Returns true if no replica may start yet: the service never ran, and its dependencies are not ready or have
