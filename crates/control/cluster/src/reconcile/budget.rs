@@ -1,6 +1,6 @@
 //! The disruption budget: how many replicas of a service planned work may stop.
 //!
-//! Drains, reboots, restarts, reloads, resizes and moves all ask [`DisruptionBudget`]. A rollout has the same limit and the same view of each replica,
+//! Drains, reboots, restarts, reloads, resizes, moves and exports all ask [`DisruptionBudget`]. A rollout has the same limit and the same view of each replica,
 //! but also counts its surge replicas (`rollouts::view`).
 
 use std::collections::BTreeMap;
@@ -93,10 +93,16 @@ impl<'a> DisruptionBudget<'a> {
 
     /// Counts `replicas` as stopped, if all of them may stop now. They must be of one service.
     ///
-    /// One that does not serve can always stop. So can all replicas of a service together, because no wait would keep it available.
+    /// One that does not serve can always stop, unless it is a running member of a store, which the others may need to recover. All
+    /// replicas of a service can stop together, because no wait would keep it available.
     pub(crate) fn take(&mut self, replicas: &[ReplicaId]) -> Result<(), DisruptionWait> {
-        let is_down = |replica| matches!(self.view(replica).health, ReplicaHealth::Down | ReplicaHealth::Unplaced);
-        let Some(serving) = replicas.iter().find(|replica| !is_down(*replica)) else { return Ok(()) };
+        let is_down = |replica: &ReplicaId| {
+            let view = self.view(replica);
+            let is_member =
+                self.state.store(&replica.service).is_some() && view.report.is_some_and(|report| report.pid.is_some());
+            matches!(view.health, ReplicaHealth::Down | ReplicaHealth::Unplaced) && !is_member
+        };
+        let Some(serving) = replicas.iter().find(|replica| !is_down(replica)) else { return Ok(()) };
         let Availability { replicas: all, max_unavailable, unavailable } = self.availability(&serving.service);
         if replicas.len() < *all {
             if replicas.len() > *max_unavailable {
@@ -114,6 +120,15 @@ impl<'a> DisruptionBudget<'a> {
         }
         Ok(())
     }
+}
+
+/// Checks that `replica` may stop now, for work that its agent does on request.
+///
+/// # Errors
+/// It has to wait.
+pub fn check_stop(state: &State, seen: &Observations, replica: &ReplicaId) -> Result<(), DisruptionWait> {
+    let wanted = DesiredReplicas::new(state);
+    DisruptionBudget::new(state, seen, &wanted, seen.last_tick()).take(std::slice::from_ref(replica))
 }
 
 /// Groups replicas by their services.

@@ -57,6 +57,7 @@ mod upgrade;
 mod volumes;
 
 pub use backups::plan_restore;
+pub use budget::check_stop;
 pub use config::Config;
 pub use displaced::Displaced;
 pub use forecasts::Forecasts;

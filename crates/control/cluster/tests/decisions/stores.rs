@@ -1,9 +1,9 @@
 //! Stores: their lineage, and changes of their replica count.
 
-use icefield_api::{OrphanReason, RolloutAction, RolloutState};
+use icefield_api::{NodeAction, OrphanReason, RolloutAction, RolloutState};
 use icefield_cluster::state::VolumeStep;
 use icefield_cluster::{Applied, Command};
-use icefield_spec::{Membership, Spec};
+use icefield_spec::{Membership, Name, Spec};
 
 use crate::backups::{lose, owner};
 use crate::declare::{members, name, spec};
@@ -106,6 +106,35 @@ fn a_failed_shrink_returns_to_the_good_revision_with_one_replica() {
     assert!(matches!(scale(&mut world, None), Applied::Done(_)));
     change(&mut world, &database("v1", 3));
     assert_eq!((world.healthy("db"), data_of(&world, "db/2")), (3, data));
+}
+
+fn act(world: &mut World, node: &Name, action: NodeAction) {
+    world.propose(Command::Node { at: world.time(), node: node.clone(), action });
+}
+
+#[test]
+fn members_that_return_while_a_store_shrinks_get_the_revision_of_the_others() {
+    let mut world = World::settled(&database("v1", 3));
+    let good = world.state.services["db"].target;
+    let nodes = ["db/1", "db/2"].map(|replica| world.node_of(replica).unwrap());
+    nodes.iter().for_each(|node| act(&mut world, node, NodeAction::ForceDrain));
+    world.run(2_000);
+    // Without a quorum, the last one is neither active nor ready.
+    let last = world.node_of("db/0").unwrap();
+    for process in world.agents.get_mut(&last).unwrap().processes.values_mut() {
+        process.is_joining = true;
+        process.active = Some(false);
+        process.crash(world.now);
+    }
+    world.run(2_000);
+    act(&mut world, &last, NodeAction::Drain);
+    world.run(2_000);
+    assert!(world.node_of("db/0").is_some(), "the others need it to recover");
+
+    world.apply(&database("v1", 1));
+    nodes.iter().chain([&last]).for_each(|node| act(&mut world, node, NodeAction::Uncordon));
+    world.until(5_000, |world| world.node_of("db/1").is_some() && world.node_of("db/2").is_some());
+    assert!(world.state.placed.placement().service("db").all(|(_, placed)| placed.revision == good));
 }
 
 #[test]

@@ -39,12 +39,19 @@ pub enum SessionRequest {
         port: String,
     },
     /// Streams the replica's local volumes to stdout as a tar archive. The replica is down during the export.
-    ExportVolumes,
+    ExportVolumes {
+        /// True to ignore the disruption budget.
+        #[serde(default)]
+        force: bool,
+    },
     /// Replaces the replica's local volumes with a tar archive from stdin. The replica is briefly down.
     ImportVolumes {
         /// True to overwrite non-empty volumes, deleting their files.
         #[serde(default)]
         replace: bool,
+        /// True to ignore the disruption budget.
+        #[serde(default)]
+        force: bool,
     },
 }
 
@@ -92,9 +99,9 @@ impl fmt::Display for SessionRequest {
             }
             Self::Pack { path } => format!("copy from {}", quoted(path)),
             Self::Unpack { path } => format!("copy to {}", quoted(path)),
-            Self::ExportVolumes => "export volumes".to_owned(),
-            Self::ImportVolumes { replace: false } => "import volumes".to_owned(),
-            Self::ImportVolumes { replace: true } => "import volumes and delete their data".to_owned(),
+            Self::ExportVolumes { .. } => "export volumes".to_owned(),
+            Self::ImportVolumes { replace: false, .. } => "import volumes".to_owned(),
+            Self::ImportVolumes { replace: true, .. } => "import volumes and delete their data".to_owned(),
             Self::Forward { port } => format!("forward port {}", quoted(port)),
         };
         f.write_str(Line::from(text).as_str())

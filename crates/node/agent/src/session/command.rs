@@ -48,7 +48,9 @@ impl Command {
             SessionRequest::Exec { command, input, terminal } => ("terminal", command, input, terminal),
             SessionRequest::Pack { path } => ("pack", vec![path], false, None),
             SessionRequest::Unpack { path } => ("unpack", vec![path], true, None),
-            SessionRequest::Forward { .. } | SessionRequest::ExportVolumes | SessionRequest::ImportVolumes { .. } => {
+            SessionRequest::Forward { .. }
+            | SessionRequest::ExportVolumes { .. }
+            | SessionRequest::ImportVolumes { .. } => {
                 return Err(SessionError::NoCommand);
             }
         };

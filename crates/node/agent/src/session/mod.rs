@@ -157,8 +157,8 @@ enum Session {
 
 fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<Session, SessionError> {
     let action = match &request {
-        SessionRequest::ExportVolumes => Some(VolumeAction::Export),
-        SessionRequest::ImportVolumes { replace } => Some(VolumeAction::Import { replace: *replace }),
+        SessionRequest::ExportVolumes { .. } => Some(VolumeAction::Export),
+        SessionRequest::ImportVolumes { replace, .. } => Some(VolumeAction::Import { replace: *replace }),
         _ => None,
     };
     if let Some(action) = action {

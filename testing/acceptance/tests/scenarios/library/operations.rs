@@ -243,6 +243,8 @@ client([db], {{"DATABASE_URL": db.url}})"#
         let (primary, _) = self.cluster.settled_primary();
         let (_, node) = self.standbys().remove(0);
         self.run(&format!("icefield node drain {node} --yes --wait"));
+        let refusal = self.cluster.operator().try_run(&format!("icefield volume export {primary} db.tar")).unwrap_err();
+        assert!(refusal.contains("cannot stop now"), "{refusal}");
         let step =
             r#"psql -qc "CREATE TABLE filler ()" -c "DROP TABLE filler" -c "SELECT pg_switch_wal()" -c CHECKPOINT"#;
         self.cluster.exec(&primary, &format!("for _ in $(seq 10); do {step}; done"));

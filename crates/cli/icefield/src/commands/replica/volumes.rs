@@ -22,6 +22,9 @@ pub(crate) struct ExportArgs {
     replica: String,
     /// The file to write; - for stdout
     file: PathBuf,
+    /// Stop the replica even if its service's max_unavailable forbids that
+    #[arg(long)]
+    force: bool,
 }
 
 /// The arguments of `icefield volume import`.
@@ -34,6 +37,9 @@ pub(crate) struct VolumeImportArgs {
     /// Overwrite the replica's existing data
     #[arg(long)]
     replace: bool,
+    /// Stop the replica even if its service's max_unavailable forbids that
+    #[arg(long)]
+    force: bool,
 }
 
 /// Saves the volumes of a replica.
@@ -44,13 +50,20 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
         return Err(CommandError::new("refusing to use a terminal for an archive")
             .hint("specify a file, or redirect the output"));
     }
+    // The rename would replace a pipe or a device.
+    if std::fs::metadata(&arguments.file).is_ok_and(|found| !found.is_file()) {
+        return Err(CommandError::new(format!("{} is not a regular file", arguments.file.display()))
+            .hint("write to -, and redirect that"));
+    }
     // A file that is not complete must not look like one that is.
     let partial = arguments.file.with_added_extension("part");
     let mut to: Box<dyn io::Write + Send> = match is_output {
         true => Box::new(io::stdout()),
         false => Box::new(create(&partial)?),
     };
-    let session = client.session(&replica.service, replica.index, &SessionRequest::ExportVolumes).await?;
+    let session = client
+        .session(&replica.service, replica.index, &SessionRequest::ExportVolumes { force: arguments.force })
+        .await?;
     let archive = session.read("output").await.map_err(session_error)?;
     let (written, ended) = tokio::join!(write(archive, &mut to), wait_for_exit(&session));
     let done = ended.and_then(|message| written.map(|size| (message, size)));
@@ -78,8 +91,13 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
         false => Some(File::open(path).map_err(|error| CommandError::new(format!("{}: {error}", path.display())))?),
     };
     let replica = choose(client, &arguments.replica).await?;
-    let session =
-        client.session(&replica.service, replica.index, &SessionRequest::ImportVolumes { replace: *replace }).await?;
+    let session = client
+        .session(
+            &replica.service,
+            replica.index,
+            &SessionRequest::ImportVolumes { replace: *replace, force: arguments.force },
+        )
+        .await?;
     let send = async {
         // The other side may reject the rest, and says why at its end.
         let _ = match from {

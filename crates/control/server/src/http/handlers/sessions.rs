@@ -11,8 +11,9 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use futures_util::StreamExt;
-use icefield_api::SessionRequest;
+use icefield_api::{ErrorCode, SessionRequest};
 use icefield_cluster::access::check_session;
+use icefield_cluster::reconcile::check_stop;
 use icefield_cluster::state::Rejection;
 use icefield_placement::ReplicaId;
 use icefield_spec::ReplicaIndex;
@@ -53,6 +54,14 @@ pub(crate) async fn open(
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
         ApiError::invalid(format!("invalid session request in the first line of the body: {error}"))
     })?;
+    if let SessionRequest::ExportVolumes { force: false } | SessionRequest::ImportVolumes { force: false, .. } = request
+        && let Err(wait) = app.leader_state.inspect(|seen| check_stop(&state, seen, &replica)).await?
+    {
+        return Err(ApiError::new(
+            ErrorCode::Conflict,
+            format!("{replica} cannot stop now: {wait}; try again later, or use --force"),
+        ));
+    }
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");
     // Fail closed: no session without an audit entry.
