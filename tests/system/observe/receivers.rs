@@ -190,6 +190,7 @@ telemetry(interval = "1s", alerts = [
                 .ok(["events", "--kind", "alert"])
                 .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
         });
+        wait_for("its condition", || environment.ok(["status", "--json"]).contains("alert-delivery-failing"));
         hook.set(SinkBehavior::Healthy);
         let find = |list: &str| {
             let is_page =

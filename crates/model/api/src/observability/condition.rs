@@ -120,6 +120,8 @@ pub enum ConditionKind {
     ErrorBudgetBurn,
     /// A node cannot deliver its logs to a log sink.
     LogSinkFailing,
+    /// A receiver of alerts does not take them.
+    AlertDeliveryFailing,
     /// A node cannot set up the cluster network, or cannot reach a peer through it.
     NetworkUnavailable,
     /// A gateway's floating IP has no holder or several, its hook fails, or a node could not take it over.

@@ -20,6 +20,8 @@ pub enum FindingSource {
     Sizing,
     /// The PromQL queries of services.
     Queries,
+    /// The delivery of alerts.
+    Alerts,
 }
 
 impl Observations {

@@ -41,6 +41,15 @@ const fn is_measured(kind: ConditionKind) -> bool {
     matches!(kind, ConditionKind::HighErrorRate | ConditionKind::ErrorBudgetBurn)
 }
 
+/// Returns the kinds that take the place of `kind` on the same subject, although it may still be true.
+const fn hidden_by(kind: ConditionKind) -> &'static [ConditionKind] {
+    match kind {
+        ConditionKind::ServiceDegraded => &[ConditionKind::ServiceDown, ConditionKind::CrashLoop],
+        ConditionKind::ServiceDown => &[ConditionKind::CrashLoop],
+        _ => &[ConditionKind::NodeLost],
+    }
+}
+
 impl Debounce {
     /// Starts with the conditions that an earlier leader has reported as firing.
     pub(super) fn new(firing: impl Iterator<Item = Condition>, now: Instant) -> Self {
@@ -51,7 +60,7 @@ impl Debounce {
     }
 
     /// Updates pending and firing alerts from the `present` conditions. Metric-based alerts are not resolved until this leader
-    /// `has_measurements`, nor those of a node while it is lost. A silenced condition does not begin to fire, and is not updated.
+    /// `has_measurements`, nor any while a worse condition hides it. A silenced condition does not begin to fire, and is not updated.
     pub(super) fn update(
         &mut self,
         present: Vec<Condition>,
@@ -59,8 +68,7 @@ impl Debounce {
         has_measurements: bool,
         now: Instant,
     ) {
-        let lost = present.iter().filter(|condition| condition.kind == ConditionKind::NodeLost);
-        let lost: BTreeSet<String> = lost.map(|condition| condition.subject.clone()).collect();
+        let keys: BTreeSet<(ConditionKind, String)> = present.iter().map(Condition::key).collect();
         for condition in present {
             let new = || Tracked {
                 condition: condition.clone(),
@@ -85,7 +93,8 @@ impl Debounce {
             tracked.condition = condition;
         }
         self.0.retain(|(kind, subject), tracked| {
-            let is_unknown = is_measured(*kind) && !has_measurements || lost.contains(subject);
+            let is_unknown = is_measured(*kind) && !has_measurements
+                || hidden_by(*kind).iter().any(|other| keys.contains(&(*other, subject.clone())));
             tracked.last_seen == now || tracked.is_firing && (is_unknown || now - tracked.last_seen < DEBOUNCE_DELAY)
         });
     }
@@ -170,14 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn losing_a_node_resolves_none_of_its_alerts() {
-        let start = Instant::now();
-        let filling = Condition { kind: ConditionKind::DiskFilling, ..lost(1) };
-        let mut debounce = Debounce::new([filling.clone()].into_iter(), start);
-        debounce.update(vec![lost(1)], |_| false, true, start + DEBOUNCE_DELAY * 2);
-        assert_eq!(debounce.firing(), [filling]);
-        debounce.update(Vec::new(), |_| false, true, start + DEBOUNCE_DELAY * 4);
-        assert_eq!(debounce.firing(), []);
+    fn a_worse_condition_resolves_nothing() {
+        use ConditionKind::{CrashLoop, DiskFilling, NodeLost, ServiceDegraded, ServiceDown};
+        for kinds in [[DiskFilling, NodeLost], [ServiceDegraded, ServiceDown], [ServiceDown, CrashLoop]] {
+            let start = Instant::now();
+            let [first, worse] = kinds.map(|kind| Condition { kind, ..lost(1) });
+            let mut debounce = Debounce::new([first.clone()].into_iter(), start);
+            debounce.update(vec![worse], |_| false, true, start + DEBOUNCE_DELAY * 2);
+            assert_eq!(debounce.firing(), [first]);
+            debounce.update(Vec::new(), |_| false, true, start + DEBOUNCE_DELAY * 4);
+            assert_eq!(debounce.firing(), []);
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use self::debounce::{AlertDiff, Debounce};
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
-use super::add_event;
+use super::{add_event, set_findings};
 use crate::http::App;
 
 /// The minimum time between two evaluations of the conditions.
@@ -71,6 +71,7 @@ pub(super) async fn notify(app: &Arc<App>) {
             firing.send_replace(debounce.firing());
         }
         deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
+        set_findings(app, FindingSource::Alerts, Vec::from_iter(deliveries.failure())).await;
         // Many changes in a large fleet take a while.
         sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER_TIMEOUT * 4)).await;
     }
@@ -140,7 +141,13 @@ async fn receivers(app: &App) -> BTreeMap<Revision, AlertReceiver> {
 
 /// A task for each receiver, so that one that fails delays no other. Dropping this ends them.
 #[derive(Default)]
-struct Deliveries(BTreeMap<Revision, JoinSet<()>>);
+struct Deliveries(BTreeMap<Revision, Delivery>);
+
+struct Delivery {
+    _task: JoinSet<()>,
+    /// The reason why the last attempt has failed, while a notification is pending.
+    failure: watch::Receiver<Option<String>>,
+}
 
 impl Deliveries {
     /// Starts and ends tasks so that exactly `receivers` have one.
@@ -155,10 +162,22 @@ impl Deliveries {
         for (hash, receiver) in receivers {
             self.0.entry(hash).or_insert_with(|| {
                 let mut task = JoinSet::new();
-                task.spawn(deliver(Arc::clone(app), receiver, firing.subscribe(), ledger));
-                task
+                let (report, failure) = watch::channel(None);
+                task.spawn(deliver(Arc::clone(app), receiver, firing.subscribe(), ledger, report));
+                Delivery { _task: task, failure }
             });
         }
+    }
+
+    /// Returns the condition for a receiver that fails, which the others then get.
+    fn failure(&self) -> Option<Condition> {
+        let message = self.0.values().find_map(|delivery| delivery.failure.borrow().clone())?;
+        Some(Condition::new(
+            ConditionKind::AlertDeliveryFailing,
+            icefield_api::Severity::Ticket,
+            "cluster/alerts".into(),
+            message,
+        ))
     }
 }
 
@@ -169,6 +188,7 @@ async fn deliver(
     receiver: AlertReceiver,
     mut firing: watch::Receiver<Vec<Condition>>,
     ledger: AlertLedger,
+    failure: watch::Sender<Option<String>>,
 ) {
     let state = app.group.state().await;
     let Some(cluster) = state.spec.as_ref().map(|spec| spec.cluster.clone()) else { return };
@@ -179,6 +199,7 @@ async fn deliver(
     loop {
         let difference = AlertDiff::between(&known, &firing.borrow_and_update());
         let Some(AlertDiff { firing: begun, resolved, known: next }) = difference else {
+            failure.send_replace(None);
             if firing.changed().await.is_err() {
                 return;
             }
@@ -190,6 +211,7 @@ async fn deliver(
         if let Err(error) = send(&app, &receiver, &alert).await {
             let message = format!("cannot deliver an alert via {}, retrying: {error}", describe(&receiver));
             tracing::warn!("{message}");
+            failure.send_replace(Some(message.clone()));
             if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
                 add_event(&app, EventKind::Alert, "alerts".into(), message).await;
             }
