@@ -303,7 +303,7 @@ service("db", namespace = "team", run = exec(["sleep", "9999"]), volumes = volum
             shop.ok("backup create db");
         }
         let snapshots = shop.snapshots();
-        assert_eq!(snapshots.len(), 2);
+        assert_eq!(snapshots.len(), 3, "a requested backup deletes no other");
         assert_eq!(shop.restic("dump latest /data/rows"), "six");
         shop.ok(&format!("backup restore copy/0 --from db/0 --snapshot {:.8} --yes", snapshots[1]));
         assert_eq!(shop.exec("copy", "echo more >> rows; cat rows"), "two\nmore");
