@@ -1,6 +1,7 @@
 //! Deploys by `git push` and GitOps, with the real git, ssh and bubblewrap.
 
 mod builds;
+mod compose;
 mod deploys;
 mod gitops;
 mod hostile;

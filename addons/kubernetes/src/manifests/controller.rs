@@ -60,6 +60,7 @@ impl Compiler<'_> {
             named_volume: _,
             generated_secrets: _,
             backups: _,
+            skips_backups: _,
             metrics: _,
             deadline: _,
             deadline_from: _,

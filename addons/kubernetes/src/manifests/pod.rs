@@ -215,6 +215,7 @@ impl Compiler<'_> {
             uses: _,
             used_ports: _,
             health: _,
+            route_check: _,
             liveness: _,
             active: _,
             store: _,

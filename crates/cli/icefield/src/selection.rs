@@ -73,7 +73,7 @@ impl Selection {
         // The applied spec is already built.
         let bases = names.iter().any(|name| selected_base(name).is_some()) && !connect::is_dev_cluster(&client);
         let scope = Scope { directory: source.directory(), bases };
-        build.for_nodes(builders, cluster, &spec)?.build(&mut spec, &scope, &BuildView::new(build.logs))?;
+        build.for_nodes(builders, cluster, (&spec, None))?.build(&mut spec, &scope, &BuildView::new(build.logs))?;
         Ok(Self { spec, base, untouched })
     }
 

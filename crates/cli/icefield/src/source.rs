@@ -9,7 +9,7 @@ use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::notes::Severity;
 use icefield_infra::Infrastructure;
 use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
-use icefield_spec::{Problem, Spec};
+use icefield_spec::{Problem, Spec, StackName};
 
 use crate::args::SourceArgs;
 use crate::compose::{ComposeArgs, ComposeProject, ProjectSecrets, read_secrets};
@@ -17,6 +17,9 @@ use crate::output;
 
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
+
+/// The gateway for the routes of a Compose project that is a cluster of its own, as under `icefield dev`.
+const DEV_GATEWAY: &str = "gateway(\"dev-gateway\", domain = \"localhost\", http = 7780)\n";
 
 /// An existing source file, and the variables that are passed into it.
 #[derive(Debug, Clone)]
@@ -120,6 +123,13 @@ impl Source {
         self
     }
 
+    /// Adapts a Compose project to its stack, and to a cluster that `has_gateway`.
+    pub(crate) fn deploy_project_as(&mut self, stack: &StackName, has_gateway: bool) {
+        if let Some((project, _)) = &mut self.compose {
+            project.deploy_as(stack, has_gateway);
+        }
+    }
+
     /// Sets the team context for evaluation.
     pub(crate) fn with_team(self, team: Option<TeamContext>) -> Self {
         Self { team, ..self }
@@ -191,13 +201,17 @@ impl Source {
             );
         }
         let notes = &conversion.notes;
-        output::print_to_stderr(&notes.section(Severity::Changed));
+        output::print_to_stderr(&notes.warnings());
         if notes.is_blocking() {
             let hint = "hint: change these settings in an override file, or run `icefield import` and edit its output";
             let text = notes.section(Severity::Blocking) + hint;
             return Ok(Err(SourceErrors { text, count: notes.lines(Severity::Blocking).len(), files }));
         }
-        let text = if self.team.is_some() { conversion.workloads } else { conversion.starlark(name) };
+        let text = match (&self.team, conversion.has_routes) {
+            (Some(_), _) => conversion.workloads,
+            (None, true) => conversion.starlark(name) + DEV_GATEWAY,
+            (None, false) => conversion.starlark(name),
+        };
         Ok(match (Self { text: Some(text), compose: None, ..self.clone() }).evaluate()? {
             Ok(evaluated) => Ok(Evaluated { files, secrets, ..evaluated }),
             Err(errors) => Err(SourceErrors { files, ..errors }),

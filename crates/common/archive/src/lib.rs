@@ -21,7 +21,9 @@ mod records;
 mod unpack;
 
 #[cfg(target_os = "linux")]
-pub use exact::{ExactUnpackError, UnpackedExactly, pack_exactly, reflink_tree, unpack_exactly};
+pub use exact::{
+    ExactUnpackError, UnpackedExactly, pack_exactly, reflink_tree, unpack_directory_exactly, unpack_exactly,
+};
 pub use extract::{extract, extract_files};
 pub use layer::clean_layer;
 #[cfg(target_os = "linux")]

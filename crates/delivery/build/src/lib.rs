@@ -9,9 +9,8 @@ pub mod packages;
 mod pipeline;
 pub mod pool_image;
 pub mod symlinks;
-mod volume_key;
 
-pub use images::remove_image_volumes;
+pub use images::{ImagePins, remove_image_volumes};
 pub use pipeline::{
     BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments, reported_systems,
 };

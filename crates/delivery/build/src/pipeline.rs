@@ -15,7 +15,7 @@ use icefield_nix::{
 };
 use icefield_spec::{Machine, Millis, Name, Spec};
 
-use crate::images::ImageSources;
+use crate::images::{ImagePins, ImageSources};
 use crate::packages::binds::{self, LiveBinds};
 use crate::{images, packages};
 
@@ -48,6 +48,8 @@ pub struct BuildOptions {
     pub cluster: Option<Arc<dyn Connector>>,
     /// Registry credentials fetched in advance, for a build that cannot reach the cluster.
     pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+    /// The digests to keep for the tags of images.
+    pub pins: ImagePins,
     /// The system types that nodes have reported, where those are not the default; see [`reported_systems`].
     pub systems: BTreeMap<Name, String>,
     /// The NixOS options that a flake's virtual machine may not set.
@@ -142,7 +144,7 @@ const MAX_PARALLEL: usize = 8;
 
 impl BuildOptions {
     /// Creates the options of a local build that is neither signed nor copied anywhere.
-    pub const fn new(nix: NixConfig, build_timeout: Millis) -> Self {
+    pub fn new(nix: NixConfig, build_timeout: Millis) -> Self {
         Self {
             nix,
             nixpkgs: None,
@@ -157,6 +159,7 @@ impl BuildOptions {
             registry_mirror: None,
             cluster: None,
             logins: Vec::new(),
+            pins: ImagePins::default(),
             systems: BTreeMap::new(),
             reserved: Vec::new(),
             private_files: Vec::new(),
@@ -254,6 +257,7 @@ impl BuildOptions {
             mirror: self.registry_mirror.as_deref(),
             cluster: self.cluster.as_deref(),
             logins: &self.logins,
+            pins: &self.pins,
             timeout: self.build_timeout.duration(),
             listener,
         };

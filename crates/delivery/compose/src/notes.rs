@@ -18,6 +18,8 @@ pub enum Severity {
     Info,
     /// The application runs, but something observable differs.
     Changed,
+    /// The conversion has guessed something that the user should confirm.
+    Doubtful,
     /// The application, or a part of it, will not work until the user acts.
     Blocking,
 }
@@ -27,6 +29,7 @@ impl Severity {
         match self {
             Self::Info => "For information",
             Self::Changed => "Behaves differently",
+            Self::Doubtful => "Check this",
             Self::Blocking => "Will not work",
         }
     }
@@ -82,6 +85,11 @@ impl Notes {
             return String::new();
         }
         format!("{}:\n  - {}\n", severity.heading(), lines.join("\n  - "))
+    }
+
+    /// Returns the sections that a deployment shows, unless it is blocked.
+    pub fn warnings(&self) -> String {
+        self.section(Severity::Changed) + &self.section(Severity::Doubtful)
     }
 
     /// Returns all notes as Starlark comments, for the end of the generated file.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Name, Quota, RepositoryName, Spec};
+use icefield_spec::{Name, Quota, RepositoryName, Spec, StackName};
 use serde::{Deserialize, Serialize};
 
-use crate::compose::{ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
-use crate::notes::Severity;
+use crate::compose::{ComposeConversion, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
+use crate::notes::{Notes, Severity};
 use crate::starlark::quote;
 
 /// The reason why no configuration can be generated. Lines after the first give details.
@@ -25,7 +25,16 @@ impl ProposeError {
 pub enum Proposal {
     /// The repository is a flake with NixOS configurations, which become virtual machines.
     Flake,
-    /// The repository is an application.
+    /// The repository is a Compose project.
+    Compose {
+        /// The name of its file.
+        found: &'static str,
+        /// The text of `icefield.star`.
+        starlark: String,
+        /// The differences from Compose, none of which is blocking.
+        notes: Notes,
+    },
+    /// The repository is another application.
     Application {
         /// The file from which the application type was detected.
         found: &'static str,
@@ -76,12 +85,13 @@ const SITES: [(&str, &str); 4] =
 /// # Errors
 /// The application type cannot be detected, or the Compose file or Procfile is invalid.
 pub fn propose(
-    repository: &RepositoryName,
+    stack: &StackName,
     files: &dyn ProjectFiles,
     variables: &mut BTreeMap<String, String>,
     exposure: Exposure,
     quota: Option<&Quota>,
 ) -> Result<Proposal, ProposeError> {
+    let repository = &stack.repository;
     let name = &repository.team;
     let setup = Setup::of(repository, files, exposure);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
@@ -104,11 +114,8 @@ pub fn propose(
         program_warnings.push(warning.to_owned());
     }
     if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
-        return Ok(Proposal::Application {
-            found,
-            starlark: compose(name, files, std::mem::take(variables), exposure, quota)?,
-            warnings: Vec::new(),
-        });
+        let conversion = compose(stack, files, std::mem::take(variables), exposure, quota)?;
+        return Ok(Proposal::Compose { found, starlark: conversion.starlark(name.as_str()), notes: conversion.notes });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
         return application(found, container(&setup.name("web"), &read(found)?, exposure), Vec::new());
@@ -161,20 +168,21 @@ pub fn restart_warning(spec: &Spec) -> Option<String> {
 }
 
 fn compose(
-    team: &Name,
+    stack: &StackName,
     files: &dyn ProjectFiles,
     mut environment: BTreeMap<String, String>,
     exposure: Exposure,
     quota: Option<&Quota>,
-) -> Result<String, ProposeError> {
+) -> Result<ComposeConversion, ProposeError> {
     // The real location of the checkout must not influence the result.
     const DIRECTORY: &str = "/repository";
     environment.insert("PWD".to_owned(), DIRECTORY.to_owned());
     let options = ComposeOptions {
         directory: DIRECTORY.into(),
         environment,
-        name: Some(team.to_string()),
-        route_website: exposure == Exposure::Route,
+        name: Some(stack.team().to_string()),
+        has_gateway: exposure == Exposure::Route,
+        is_branch: stack.branch.is_some(),
         reserve_memory_limits: quota.is_some_and(|quota| quota.memory.is_some() && !quota.privileged),
         ..ComposeOptions::default()
     };
@@ -187,7 +195,7 @@ fn compose(
         let notes = conversion.notes.section(Severity::Blocking);
         return Err(ProposeError::new(format!("the Compose project cannot run as it is\n{}", notes.trim_end())));
     }
-    Ok(conversion.starlark(team.as_str()))
+    Ok(conversion)
 }
 
 fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {

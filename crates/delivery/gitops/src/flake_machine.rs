@@ -122,7 +122,7 @@ impl FlakeMachine<'_> {
         let storage = settings.storage.unwrap_or(if pool.is_some() { RootStorage::Ceph } else { RootStorage::Local });
         let default_backup = BackupSetting::Enabled(self.policy.vm_backup && storage == RootStorage::Local);
         match (storage, settings.backup.as_ref().unwrap_or(&default_backup).starlark()) {
-            (RootStorage::Local, None) => Ok(Some(format!("volume(size = \"{size}\")"))),
+            (RootStorage::Local, None) => Ok(Some(format!("volume(size = \"{size}\", backup = False)"))),
             (RootStorage::Local, Some(backup)) => Ok(Some(format!("volume(size = \"{size}\", backup = {backup})"))),
             (_, Some(_)) => Err(invalid("only a machine with \"storage\": \"local\" can be backed up")),
             (RootStorage::Ephemeral, None) => Ok(None),
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_requested_backup_is_declared_or_refused() {
-        assert_eq!(root(None, None, r#"{"backup": false}"#), r#"volume(size = "4GiB")"#);
+        assert_eq!(root(None, None, r#"{"backup": false}"#), r#"volume(size = "4GiB", backup = False)"#);
         assert!(root(None, None, r#"{"backup": {"keep": {"daily": 3}}}"#).contains("daily = 3"));
         assert!(root(Some("vms"), None, r#"{"backup": true}"#).contains("can be backed up"));
     }

@@ -30,6 +30,8 @@ pub struct PushOptions {
     pub no_wait: bool,
     /// True to approve changes that would otherwise need manual confirmation.
     pub confirm: bool,
+    /// True to update the images to what their tags point to.
+    pub pull: bool,
     /// Updates to the branch's variables; `None` unsets one.
     pub variables: BTreeMap<String, Option<String>>,
 }
@@ -41,6 +43,7 @@ impl PushOptions {
             match text.splitn(3, '=').collect::<Vec<_>>()[..] {
                 ["dry-run"] => options.dry_run = true,
                 ["no-wait"] => options.no_wait = true,
+                ["pull"] => options.pull = true,
                 ["confirm"] => options.confirm = true,
                 ["directory", path] => {
                     options.variables.insert(DIRECTORY_VARIABLE.into(), Some(path.into()));
@@ -57,7 +60,7 @@ impl PushOptions {
                     options.variables.insert(name.into(), None);
                 }
                 _ => {
-                    let known = "dry-run, no-wait, confirm, directory=PATH, set=NAME=VALUE and unset=NAME";
+                    let known = "dry-run, no-wait, pull, confirm, directory=PATH, set=NAME=VALUE and unset=NAME";
                     return Err(PushError::rejected(format!(
                         "unknown push option {text:?}; valid options are {known}"
                     )));

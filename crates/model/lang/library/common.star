@@ -15,7 +15,7 @@ def program(command, image, package, **options):
 def data_volume(size, policy, **method):
     """Returns the `volumes` of a service. `policy` is True, False, or a dict with arguments of backup()."""
     if policy == False:
-        return {"data": volume(size = size)}
+        return {"data": volume(size = size, backup = False)}
     if policy == True:
         policy = {}
     if type(policy) != "dict":

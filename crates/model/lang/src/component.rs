@@ -79,8 +79,11 @@ pub(crate) struct NixCode {
 pub(crate) struct DeclaredVolume {
     pub(crate) volume: Volume,
     pub(crate) name: Option<Name>,
-    pub(crate) backup: Option<Box<BackupPolicy>>,
+    pub(crate) backup: Option<BackupSetting>,
 }
+
+/// The value of an argument `backup`; `None` for `False`.
+pub(crate) type BackupSetting = Option<Box<BackupPolicy>>;
 
 impl From<Volume> for DeclaredVolume {
     fn from(volume: Volume) -> Self {

@@ -1,4 +1,4 @@
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use icefield_spec::{
@@ -34,6 +34,8 @@ pub(crate) struct Declarations {
     pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
     /// The names that a call to `secret()` asks to generate.
     pub(crate) generated_secrets: BTreeSet<Name>,
+    /// The argument `backup` of each `bind()` that has one, by the key of its volume.
+    pub(crate) bind_backups: BTreeMap<Name, crate::component::BackupSetting>,
     /// The declarations that are not part of the spec.
     pub(crate) infrastructure: DeclaredInfrastructure,
     origins: HashMap<(Kind, ServiceName), Origin>,
@@ -86,6 +88,7 @@ impl Default for Declarations {
             objectives: Vec::new(),
             rules: Vec::new(),
             generated_secrets: BTreeSet::new(),
+            bind_backups: BTreeMap::new(),
             rule_origins: HashMap::new(),
             infrastructure: DeclaredInfrastructure::default(),
             origins: HashMap::new(),

@@ -58,7 +58,7 @@ pub use network::host::{CLOUD_METADATA_NETWORKS, Host, InvalidHost, is_public};
 pub use network::ingress::{Ingress, RouteRejection, RouteSecret, ServiceRoute};
 pub use network::mesh::{Allow, DeniedCall, Mesh, MeshTarget, Permission};
 pub use network::mesh_config::{Flow, LocalService, MeshAddresses, MeshConfig, MeshReport};
-pub use network::port::{InvalidPortRange, Port, PortClaim, PortRange, Protocols};
+pub use network::port::{InvalidPortRange, Port, PortClaim, PortKind, PortRange, Protocols};
 pub use network::proxy_config::{AcmeHost, PendingChallenge, ProxyConfig};
 pub use network::publish::Publish;
 pub use network::route::{
@@ -120,6 +120,7 @@ pub use workload::variables::{
     is_shell_name, pieces, references, replica_variables,
 };
 pub use workload::volume::{NamedVolume, Volume, VolumeSource};
+pub use workload::volume_key::volume_key;
 
 /// The name of the secret that the SSH host key of the git endpoints is derived from. No spec may name it.
 pub const GIT_HOST_KEY: &str = "icefield-git-host-key";

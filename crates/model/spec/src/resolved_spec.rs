@@ -1,10 +1,10 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::{
-    Allow, Dependency, Ingress, NotFound, Objective, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef,
-    Spec, Unit,
+    Allow, Dependency, Ingress, NotFound, Objective, Route, Rules, ServiceIndex, ServiceName, ServicePattern,
+    ServiceRef, Spec, Unit,
 };
 
 /// A spec with cross-references resolved: full service names in rules, routes and dependencies, and the fixed ports of the services that
@@ -45,10 +45,29 @@ impl Spec {
         }
     }
 
-    /// Returns the rules of a service, with the full names of their callers.
+    /// Returns the rules of a service, with the full names of their callers. Its own routes admit the shared gateway to their ports,
+    /// unless a rule names that gateway.
     pub(crate) fn rules_of(&self, name: &ServiceName) -> Vec<Allow> {
         let rules = self.services.get(name).into_iter().flat_map(|service| &service.allow);
-        rules.map(|rule| Allow { caller: self.find_caller(name, &rule.caller), ..rule.clone() }).collect()
+        let mut rules: Vec<Allow> =
+            rules.map(|rule| Allow { caller: self.find_caller(name, &rule.caller), ..rule.clone() }).collect();
+        let Some(service) = self.services.get(name).filter(|service| !rules.is_empty() && service.routes.is_some())
+        else {
+            return rules;
+        };
+        let Some(gateway) = self.shared_gateway().filter(|gateway| rules.iter().all(|rule| rule.caller != **gateway))
+        else {
+            return rules;
+        };
+        let backends = service.routes.iter().flatten().flat_map(Route::backends);
+        let own = backends.filter(|backend| {
+            self.find_service(&backend.service.clone().into(), name.namespace()).is_ok_and(|found| found == name)
+        });
+        let ports: BTreeSet<_> = own.filter_map(|backend| backend.port_name(&service.unit.ports)).collect();
+        rules.extend(
+            ports.into_iter().map(|port| Allow { port: Some(port.clone()), ..Allow::everything(gateway.clone()) }),
+        );
+        rules
     }
 
     fn resolve_names(&mut self) {

@@ -28,3 +28,4 @@ mod volume_files;
 
 pub use account::Account;
 pub use start_error::StartError;
+pub use volume_files::sync::wrap_imported_bind;

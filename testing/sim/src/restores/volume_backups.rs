@@ -161,7 +161,7 @@ fn service() -> VolumeOwner {
 fn backed_up(version: &str, replicas: u32) -> Spec {
     let mut spec = spec(version, "data", replicas);
     for db in spec.services.values_mut() {
-        db.backups.insert(name("data"), BackupPolicy::default());
+        db.backups.insert(name("data"), Some(BackupPolicy::default()));
     }
     spec
 }

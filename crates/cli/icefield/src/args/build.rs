@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use clap::Args;
 use icefield_build::pool_image::ImageOptions;
-use icefield_build::{BuildOptions, Scope, reported_systems};
+use icefield_build::{BuildOptions, ImagePins, Scope, reported_systems};
 use icefield_cache::PublicKey;
 use icefield_command::CommandError;
 use icefield_nix::{NixConfig, is_needed, substitute_outputs, targets};
-use icefield_spec::{Millis, Spec};
+use icefield_spec::{Millis, Spec, StackName};
 
 use super::builders::BuildersArgs;
 use crate::args::ClusterArgs;
@@ -49,6 +49,9 @@ pub(crate) struct BuildArgs {
     /// Show the full output of Nix and of the builds
     #[arg(long)]
     pub(crate) logs: bool,
+    /// Update images to what their tags point to now. Otherwise, the cluster keeps those that it runs
+    #[arg(long)]
+    pull: bool,
     /// Pull public images through this registry mirror
     #[arg(long, env = "ICEFIELD_REGISTRY_MIRROR", value_name = "URL")]
     registry_mirror: Option<String>,
@@ -75,7 +78,7 @@ impl NixArgs {
 impl BuildArgs {
     /// Returns the options for a build that needs no cluster.
     pub(crate) fn options(&self) -> BuildOptions {
-        let Self { nix, nixpkgs, program, builder, cache, key, impure, build_timeout, logs, registry_mirror } =
+        let Self { nix, nixpkgs, program, builder, cache, key, impure, build_timeout, logs, pull, registry_mirror } =
             self.clone();
         BuildOptions {
             nixpkgs,
@@ -87,6 +90,7 @@ impl BuildArgs {
             impure,
             logs,
             registry_mirror,
+            pins: if pull { ImagePins::update() } else { ImagePins::default() },
             private_files: LoginFile::path().into_iter().collect(),
             ..BuildOptions::new(nix.config(), build_timeout)
         }
@@ -99,18 +103,24 @@ impl BuildArgs {
         Ok(all)
     }
 
-    /// Like [`Self::on`], for the architectures that the cluster's nodes have, if `spec` has anything to build for them.
+    /// Like [`Self::on`], for the architectures that the cluster's nodes have and with the images that `stack` runs, if `spec` has anything to build for them.
     pub(crate) fn for_nodes(
         &self,
         builders: &BuildersArgs,
         cluster: &ClusterArgs,
-        spec: &Spec,
+        (spec, stack): (&Spec, Option<&StackName>),
     ) -> Result<BuildOptions, CommandError> {
         let mut all = self.on(builders, cluster)?;
         if !spec.bases.is_empty()
             || spec.units().any(|(_, unit)| unit.run.closures().is_some() || unit.run.is_sandboxed())
         {
-            all.systems = connect::runtime()?.block_on(reported_systems(&connect::require(cluster)?))?;
+            let (client, runtime) = (connect::require(cluster)?, connect::runtime()?);
+            all.systems = runtime.block_on(reported_systems(&client))?;
+            if !self.pull
+                && let Some(applied) = runtime.block_on(client.spec())?
+            {
+                all.pins = ImagePins::of(&applied, stack);
+            }
         }
         Ok(all)
     }

@@ -104,6 +104,10 @@ impl DesiredSpecArgs {
                 })?;
                 let team = TeamContext::new(&stack.name, applied)?;
                 prerequisites.namespace = Some(team.namespace.clone());
+                if source.project_name().is_some() && prerequisites.fleet.is_none() {
+                    let has_gateway = connect::runtime()?.block_on(client.routes())?.domain.is_some();
+                    source.deploy_project_as(&stack.name, has_gateway);
+                }
                 source = source.with_team(Some(team));
                 // Releases show their variables, and those of a Compose project may be the values of secrets.
                 if source.project_name().is_none() {
@@ -118,7 +122,7 @@ impl DesiredSpecArgs {
                 output::print_to_stderr("Bases are skipped: a dev cluster does not change this machine's system.\n");
                 bases = false;
             }
-            let mut options = build.for_nodes(builders, cluster, &spec)?;
+            let mut options = build.for_nodes(builders, cluster, (&spec, stack.as_ref().map(|stack| &stack.name)))?;
             options.live_binds = stack.is_none() && connect::is_dev_source(cluster, source.path())?;
             options.build(&mut spec, &Scope { directory: source.directory(), bases }, &BuildView::new(build.logs))?;
             if stack.is_some() { spec.into_workloads() } else { spec }

@@ -6,9 +6,10 @@ use clap::Args;
 use icefield_command::paint::style;
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::FILE_NAMES;
+use icefield_compose::notes::Severity;
 use icefield_compose::propose::{Exposure, Proposal, propose, restart_warning};
 use icefield_compose::starlark::valid_name;
-use icefield_spec::RepositoryName;
+use icefield_spec::{RepositoryName, StackName};
 
 use super::import;
 use crate::compose::ComposeDirectory;
@@ -45,11 +46,22 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
             .map_err(|error| CommandError::caused_by("cannot name the project", &error).hint("pass --name"))?,
     };
     let files = ComposeDirectory::confined(directory.clone());
-    let proposal = propose(&repository, &files, &mut BTreeMap::new(), Exposure::Route, None)
-        .map_err(|error| CommandError::from_lines(&error))?;
-    let Proposal::Application { found, starlark, mut warnings } = proposal else {
-        output::line("found NixOS hosts, which become nodes; to push them as virtual machines, you need no file")?;
-        return import::hosts_of_flake(&directory, &file);
+    let proposal =
+        propose(&StackName { repository, branch: None }, &files, &mut BTreeMap::new(), Exposure::Route, None)
+            .map_err(|error| CommandError::from_lines(&error))?;
+    let (found, starlark, mut warnings) = match proposal {
+        Proposal::Application { found, starlark, warnings } => (found, starlark, warnings),
+        Proposal::Compose { found, starlark, notes } => {
+            let mut warnings = notes.lines(Severity::Doubtful);
+            warnings.push(format!(
+                "from now on, {found} is ignored; to keep it the source, delete {ROOT_FILE} and use x-icefield"
+            ));
+            (found, starlark, warnings)
+        }
+        Proposal::Flake => {
+            output::line("found NixOS hosts, which become nodes; to push them as virtual machines, you need no file")?;
+            return import::hosts_of_flake(&directory, &file);
+        }
     };
     import::write(Some(&file), &starlark)?;
     let evaluated = Source::generated(&directory, starlark)

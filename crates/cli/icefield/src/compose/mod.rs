@@ -14,7 +14,7 @@ use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::{
     ComposeConversion, ComposeOptions, FILE_NAMES, ProjectFiles as _, SecretSource, convert,
 };
-use icefield_spec::Name;
+use icefield_spec::{Name, StackName};
 
 pub(crate) use self::files::ComposeDirectory;
 pub(crate) use self::stack::{Prerequisites, default_stack, initial_fleet};
@@ -118,11 +118,16 @@ impl ComposeProject {
             environment,
             profiles: arguments.profile.clone(),
             name: arguments.project_name.clone(),
-            route_website: false,
-            reserve_memory_limits: false,
+            ..ComposeOptions::default()
         };
         let reads_stdin = options.files.iter().any(|file| file == "-");
         Ok(Self { options, stdin: reads_stdin.then(crate::stdin::text).transpose()? })
+    }
+
+    /// Adapts the conversion to the cluster and the stack, as a push does.
+    pub(crate) fn deploy_as(&mut self, stack: &StackName, has_gateway: bool) {
+        self.options.has_gateway = has_gateway;
+        self.options.is_branch = stack.branch.is_some();
     }
 
     pub(crate) fn directory(&self) -> &Path {

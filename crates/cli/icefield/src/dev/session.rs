@@ -251,9 +251,13 @@ impl Session<'_> {
     }
 
     /// Evaluates the file and builds what it needs, and shows the progress of the builds.
-    async fn evaluate(&mut self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
+    async fn evaluate(&mut self, client: &Client) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         let source = self.options.source.clone();
-        let build = self.options.build.clone();
+        let mut build = self.options.build.clone();
+        // If the servers do not respond, the apply fails too.
+        if let Ok(Some(applied)) = client.spec().await {
+            build.pins = icefield_build::ImagePins::of(&applied, None);
+        }
         let (lines, mut build_lines) = mpsc::unbounded_channel();
         let stop = Arc::new(AtomicBool::new(false));
         // Dropping this future cancels the builds.
@@ -296,7 +300,7 @@ impl Session<'_> {
         client: &Client,
         files: &mut WatchedFiles,
     ) -> Result<Option<TrackedApply>, CommandError> {
-        let evaluated = match self.evaluate().await {
+        let evaluated = match self.evaluate(client).await {
             Ok(Ok(evaluated)) => evaluated,
             Ok(Err(errors)) => {
                 files.follow(errors.files);

@@ -14,7 +14,7 @@ pub use pack::pack_exactly;
 pub(crate) use pack::pack_with_contents;
 pub use reflink::reflink_tree;
 pub(crate) use unpack::unpack_with_contents;
-pub use unpack::{ExactUnpackError, UnpackedExactly, unpack_exactly};
+pub use unpack::{ExactUnpackError, UnpackedExactly, unpack_directory_exactly, unpack_exactly};
 
 /// The PAX key of a regular file whose content is outside the archive. Its value is the number of that content.
 const CONTENT_KEY: &str = "ICEFIELD.content";

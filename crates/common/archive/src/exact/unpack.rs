@@ -44,6 +44,9 @@ pub enum ExactUnpackError {
         /// The top-level directories that the archive may contain.
         expected: Vec<String>,
     },
+    /// The archive has no entry for its own root.
+    #[error("the archive is not of a directory's content; create it with `tar -C DIRECTORY -cf FILE .`")]
+    NoRoot,
     /// A file cannot be written.
     #[error("{path}: {source}")]
     Write {
@@ -69,12 +72,30 @@ pub fn unpack_exactly(
     unpack_with_contents(from, to, names, None)
 }
 
+/// Unpacks what `tar -C DIRECTORY -c .` has written, like [`unpack_exactly`]. `to` gets the owner and the mode of that directory, so its
+/// parent must be open to nobody else.
+///
+/// # Errors
+/// Also if the archive has no entry `.`, as when it has the directory itself.
+pub fn unpack_directory_exactly(from: impl Read, to: &Path) -> Result<UnpackedExactly, ExactUnpackError> {
+    unpack(from, to, (None, None), true)
+}
+
 /// Unpacks an archive like [`unpack_exactly`]. With `contents`, a directory of numbered regular files, it takes its files from there.
 pub(crate) fn unpack_with_contents(
     from: impl Read,
     to: &Path,
     names: Option<&[String]>,
     contents: Option<&Path>,
+) -> Result<UnpackedExactly, ExactUnpackError> {
+    unpack(from, to, (names, contents), false)
+}
+
+fn unpack(
+    from: impl Read,
+    to: &Path,
+    (names, contents): (Option<&[String]>, Option<&Path>),
+    expects_root: bool,
 ) -> Result<UnpackedExactly, ExactUnpackError> {
     let (reader, state) = ChecksumReader::new(from);
     let mut archive = Archive::new(reader);
@@ -83,7 +104,7 @@ pub(crate) fn unpack_with_contents(
     archive.set_preserve_mtime(false);
     archive.set_overwrite(false);
     archive.set_mask(0o6000);
-    let mut unpacker = Unpacker { to, names, contents, state, directories: Vec::new(), path_bytes: 0 };
+    let mut unpacker = Unpacker { to, names, contents, state, expects_root, directories: Vec::new(), path_bytes: 0 };
     let mut done = UnpackedExactly { bytes: 0, has_checksum: false };
     let mut entries = archive.entries().map_err(ExactUnpackError::Read)?;
     loop {
@@ -107,6 +128,9 @@ pub(crate) fn unpack_with_contents(
         // The rest of an entry is no header.
         io::copy(&mut entry, &mut io::sink()).map_err(ExactUnpackError::Read)?;
     }
+    if unpacker.expects_root {
+        return Err(ExactUnpackError::NoRoot);
+    }
     unpacker.finish_directories()?;
     Ok(done)
 }
@@ -120,6 +144,8 @@ struct Unpacker<'a> {
     names: Option<&'a [String]>,
     contents: Option<&'a Path>,
     state: Rc<RefCell<ReadState>>,
+    /// True while the entry `.` must still come.
+    expects_root: bool,
     directories: Vec<Directory>,
     /// The length of all paths in `directories`.
     path_bytes: usize,
@@ -139,7 +165,13 @@ impl Unpacker<'_> {
         let unexpected =
             || ExactUnpackError::Unexpected { path: shown.clone(), expected: self.names.unwrap_or_default().to_vec() };
         let path = entry.path().ok().and_then(|path| normalize(&path)).ok_or_else(unexpected)?;
-        let Some(first) = path.components().next() else { return Ok(0) };
+        let Some(first) = path.components().next() else {
+            if !std::mem::take(&mut self.expects_root) {
+                return Ok(0);
+            }
+            let created = self.create_directory(entry, records, self.to);
+            return created.map_err(|source| ExactUnpackError::Write { path: shown, source });
+        };
         let is = |name: &String| first.as_os_str().as_bytes() == name.as_bytes();
         let is_in_directory = path.components().nth(1).is_some() || entry.header().entry_type() == EntryType::Directory;
         if self.names.is_some_and(|names| !is_in_directory || !names.iter().any(is)) {

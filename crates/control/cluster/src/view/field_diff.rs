@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(spread[0], "+ spread label zone");
         let secret = old_and_new(|service| service.unit.secrets.extend([(name("password"), SecretVersion::new(4))]));
         assert_eq!(secret[0], "+ secrets.password version 4");
-        let backup = old_and_new(|service| service.backups.extend([(name("data"), BackupPolicy::default())]));
+        let backup = old_and_new(|service| service.backups.extend([(name("data"), Some(BackupPolicy::default()))]));
         assert_eq!(backup, [r#"+ backups.data at "0 3 * * *" UTC"#, r#"- backups.data at "0 3 * * *" UTC"#]);
     }
 

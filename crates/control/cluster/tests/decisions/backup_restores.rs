@@ -141,7 +141,7 @@ fn a_new_target_that_never_worked_does_not_block_a_restore() {
 
 #[test]
 fn all_members_of_a_store_stop_before_one_starts_on_the_snapshot() {
-    let db = Service { backups: [(name("data"), to_directory("/a"))].into(), ..members("v1", 3) };
+    let db = Service { backups: [(name("data"), Some(to_directory("/a")))].into(), ..members("v1", 3) };
     let mut world = World::settled(&spec(3, &[("db", db)]));
     let snapshot = back_up(&mut world, "db").unwrap();
     assert_eq!(world.restic.finished, 1);
@@ -174,7 +174,7 @@ fn all_members_of_a_store_stop_before_one_starts_on_the_snapshot() {
 
 #[test]
 fn a_store_is_restored_while_a_node_is_lost_but_not_with_other_immutable_settings() {
-    let backed_up = |service| Service { backups: [(name("data"), to_directory("/a"))].into(), ..service };
+    let backed_up = |service| Service { backups: [(name("data"), Some(to_directory("/a")))].into(), ..service };
     let mut other = backed_up(members("v1", 1));
     other.unit.store.as_mut().unwrap().immutable.insert("format".into(), "2".into());
     let mut world = World::settled(&spec(3, &[("db", backed_up(members("v1", 3))), ("other", other)]));
@@ -191,7 +191,7 @@ fn a_store_is_restored_while_a_node_is_lost_but_not_with_other_immutable_setting
 fn several_volumes_return_to_one_instant_and_those_without_backups_are_named() {
     let mut db = database(1, to_directory("/a"));
     db.unit.volumes.extend(["index", "tmp", "wal"].map(|key| (name(key), Volume::default())));
-    db.backups.extend(["index", "wal"].map(|key| (name(key), to_directory("/a"))));
+    db.backups.extend(["index", "wal"].map(|key| (name(key), Some(to_directory("/a")))));
     let mut world = World::settled(&spec(2, &[("db", db)]));
     let first = back_up(&mut world, "db/0").unwrap();
     back_up(&mut world, "db/0").unwrap();
@@ -329,7 +329,7 @@ fn a_restored_cluster_finds_snapshots_that_its_state_lacks() {
 fn a_lost_disk_is_restored_to_the_last_instant_that_all_backups_have() {
     let mut db = database(1, to_directory("/a"));
     db.unit.volumes.extend(["tmp", "wal"].map(|key| (name(key), Volume::default())));
-    db.backups.insert(name("wal"), to_directory("/a"));
+    db.backups.insert(name("wal"), Some(to_directory("/a")));
     let mut world = World::settled(&spec(1, &[("db", db)]));
     let complete = back_up(&mut world, "db/0").unwrap();
     back_up(&mut world, "db/0").unwrap();

@@ -23,7 +23,7 @@ pub(crate) fn to_directory(path: &str) -> BackupPolicy {
 }
 
 pub(crate) fn database(replicas: u32, policy: BackupPolicy) -> Service {
-    Service { backups: [(name("data"), policy)].into(), ..store("v1", replicas) }
+    Service { backups: [(name("data"), Some(policy))].into(), ..store("v1", replicas) }
 }
 
 pub(crate) fn one_database(nodes: u32, policy: BackupPolicy) -> Spec {
@@ -40,6 +40,24 @@ pub(crate) fn request(world: &mut World, of: &str, kind: BackupKind) -> Applied 
 
 pub(crate) fn backups(world: &World, of: &str) -> Backups {
     view::backups(&world.state, Some(&world.seen), Some(&owner(of)))
+}
+
+#[test]
+fn a_target_of_the_cluster_backs_up_all_volumes_that_do_not_opt_out() {
+    let mut app = store("v1", 1);
+    app.unit.volumes.insert(name("cache"), icefield_spec::Volume::default());
+    app.unit.volumes.insert(name("media"), icefield_spec::Volume { shared: Some(name("media")), ..Default::default() });
+    app.backups.insert(name("cache"), None);
+    let mut declared = spec(2, &[("app", app), ("scratch", Service { skips_backups: true, ..store("v1", 1) })]);
+    let mut world = World::settled(&declared);
+    let scheduled = |world: &World| {
+        let volumes = view::backups(&world.state, Some(&world.seen), None).volumes.into_iter();
+        volumes.filter(|one| one.schedule.is_some()).map(|one| format!("{} {}", one.owner, one.key)).collect::<Vec<_>>()
+    };
+    assert!(scheduled(&world).is_empty());
+    declared.backup = Some(Box::new(to_directory("/a")));
+    world.apply(&declared);
+    assert_eq!(scheduled(&world), ["app/0 data", "shared:media media"]);
 }
 
 #[test]
@@ -260,7 +278,7 @@ fn the_endless_backups_of_one_team_block_no_other() {
     let mut slow = Service { namespace: Some(name("slow")), ..database(3, BackupPolicy::default()) };
     for key in ["a", "b", "c", "d"] {
         slow.unit.volumes.insert(name(key), icefield_spec::Volume::default());
-        slow.backups.insert(name(key), BackupPolicy::default());
+        slow.backups.insert(name(key), Some(BackupPolicy::default()));
     }
     let mut declared = spec(1, &[("slow/db", slow), ("db", database(1, BackupPolicy::default()))]);
     declared.backup = Some(Box::new(to_directory("/a")));
@@ -316,7 +334,7 @@ fn the_backups_of_all_volumes_of_a_replica_start_together() {
         let mut db = database(3, to_directory("/a"));
         for key in (1..count).map(|number| format!("v{number}")) {
             db.unit.volumes.insert(name(&key), icefield_spec::Volume::default());
-            db.backups.insert(name(&key), to_directory("/a"));
+            db.backups.insert(name(&key), Some(to_directory("/a")));
         }
         spec(1, &[("db", db)])
     };

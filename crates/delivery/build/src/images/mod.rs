@@ -8,6 +8,7 @@ mod healthcheck;
 mod layout;
 mod login;
 mod manifest;
+mod pins;
 mod podman;
 mod registry;
 mod store;
@@ -22,6 +23,7 @@ use icefield_command::CommandError;
 use icefield_command::client::Connector;
 use icefield_spec::{Container, Image, ImageReference, Millis, Name, ServiceName, Spec, StoredImage, Unit};
 
+pub use self::pins::ImagePins;
 use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
 pub use self::volumes::remove_image_volumes;
@@ -37,6 +39,7 @@ pub(crate) struct ImageSources<'a> {
     pub(crate) cluster: Option<&'a dyn Connector>,
     /// Prefetched registry credentials.
     pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
+    pub(crate) pins: &'a ImagePins,
     /// The timeout for one build.
     pub(crate) timeout: Duration,
     pub(crate) listener: &'a dyn BuildListener,
@@ -90,39 +93,42 @@ struct PinnedImages<'a> {
     /// The system types of the nodes that may run each image.
     systems: Vec<(Image, BTreeSet<String>)>,
     /// Services often share an image, and must get the same one even if its tag moves meanwhile.
-    known: Vec<(Image, StoredImage)>,
+    known: Vec<(Image, Option<&'a str>, StoredImage)>,
     watched: Vec<PathBuf>,
 }
 
 impl PinnedImages<'_> {
     fn pin(&mut self, name: &ServiceName, namespace: Option<&Name>, unit: &mut Unit) -> Result<(), BuildFailure> {
         for container in unit.run.containers().filter(|container| container.lacks_image()) {
-            if self.find(&container.image).is_some() {
+            if self.find(name, &container.image).is_some() {
                 continue;
             }
             let Some((_, systems)) = self.systems.iter().find(|(image, _)| *image == container.image) else { continue };
-            let stored = get(container, namespace, systems, self.sources, &mut self.watched);
+            let pin = self.sources.pins.digest(name, &container.image);
+            let stored = get(container, pin, namespace, systems, self.sources, &mut self.watched);
             let stored = stored.map_err(|error| BuildFailure {
                 error: error.cause(format!("the image is used by {name}")),
                 watched: self.watched.clone(),
             })?;
-            self.known.push((container.image.clone(), stored));
+            self.known.push((container.image.clone(), pin, stored));
         }
         unit.run.for_each_container_mut(|container| {
             if container.lacks_image() {
-                container.stored = self.find(&container.image).cloned();
+                container.stored = self.find(name, &container.image).cloned();
             }
         });
         Ok(())
     }
 
-    fn find(&self, image: &Image) -> Option<&StoredImage> {
-        self.known.iter().find(|(known, _)| known == image).map(|(_, stored)| stored)
+    fn find(&self, user: &ServiceName, image: &Image) -> Option<&StoredImage> {
+        let pin = self.sources.pins.digest(user, image);
+        self.known.iter().find(|(known, digest, _)| known == image && *digest == pin).map(|(.., stored)| stored)
     }
 }
 
 fn get(
     container: &Container,
+    pin: Option<&str>,
     namespace: Option<&Name>,
     systems: &BTreeSet<String>,
     sources: &ImageSources<'_>,
@@ -136,7 +142,7 @@ fn get(
                 return podman::import_local(&store, name, sources);
             }
             let secret = container.credentials.as_ref().map(|secret| (secret, namespace));
-            registry::pull(&store, &reference, secret, sources)
+            registry::pull(&store, &reference, pin, secret, sources)
         }
         Image::Archive { archive } => {
             watched.push(sources.directory.join(archive));

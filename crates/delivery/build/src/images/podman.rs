@@ -72,6 +72,7 @@ pub(super) fn build(
             fs::write(&registries, format!("[[registry]]\nlocation = {:?}\ninsecure = true\n", mirror.location()))?;
             command.env("CONTAINERS_REGISTRIES_CONF", registries);
         }
+        command.args(sources.pins.is_update.then_some("--pull=newer"));
         command.args(dockerfile.target.iter().map(|target| format!("--target={target}")));
         command.args(dockerfile.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
         // Podman 5 opens a file of `RUN --mount` for writing, and the source of a push is read-only.

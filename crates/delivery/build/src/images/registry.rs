@@ -14,10 +14,13 @@ use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, store_image, verify}
 use super::store::ImageStore;
 use super::{ImageSources, login};
 
-/// Pulls an image, unless the store has the digest that its name resolves to.
+const UPDATE: &str = "to update it, use `git push -o pull` or `icefield apply --pull`";
+
+/// Pulls an image, unless the store has the digest that its name resolves to. A tag with a `pin` resolves to that digest.
 pub(super) fn pull(
     store: &ImageStore<'_>,
     reference: &ImageReference,
+    pin: Option<&str>,
     secret: Option<LoginSecret<'_>>,
     sources: &ImageSources<'_>,
 ) -> Result<StoredImage, CommandError> {
@@ -33,9 +36,16 @@ pub(super) fn pull(
         ca_bundle: ca_bundle_path(),
         worker: own_binary(),
     };
-    let digest = match &reference.digest {
-        Some(digest) => Ok(digest.clone()),
-        None => repository.resolve(&reference.tag).map_err(io::Error::other),
+    let digest = match (&reference.digest, pin) {
+        (Some(digest), _) => Ok(digest.clone()),
+        (None, Some(pin)) => {
+            // Without the registry, the pinned image may still be in the store.
+            if repository.resolve(&reference.tag).is_ok_and(|newest| newest != pin) {
+                sources.listener.note(&format!("{reference} has a newer image; {UPDATE}"));
+            }
+            Ok(pin.to_owned())
+        }
+        (None, None) => repository.resolve(&reference.tag).map_err(io::Error::other),
     };
     let pulled = digest.and_then(|digest| {
         store.image(&digest, || {
@@ -49,6 +59,9 @@ pub(super) fn pull(
         Some(RegistryError::Denied) => failed(&error).hint(format!(
             "check its name; for a private image, use `podman login {host}`, or credentials = secret(…)"
         )),
+        Some(RegistryError::NotFound) if pin.is_some() => {
+            failed(&error).cause(format!("the registry no longer has the image that runs; {UPDATE}"))
+        }
         Some(RegistryError::NotFound) => failed(&error)
             .hint("for a file, write archive(\"FILE\"); for an image of your own Podman, \"localhost/NAME\""),
         _ => failed(&error),

@@ -7,12 +7,11 @@ use std::path::{Component, Path, PathBuf};
 use icefield_cache::UnpackedPackages;
 use icefield_command::CommandError;
 use icefield_spec::{
-    Container, ContainerMount, ImageFiles, Name, Run, Service, ServiceName, StorePath, Unit, VolumeMount,
+    Container, ContainerMount, ImageFiles, Name, Run, Service, ServiceName, StorePath, Unit, VolumeMount, volume_key,
 };
 use serde_json::Value;
 
 use super::layout::read_document;
-use crate::volume_key::volume_key;
 
 const KEY_PREFIX: &str = "image-";
 

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use icefield_cache::Packages;
 use icefield_command::CommandError;
-use icefield_spec::{BindMount, BindUpload, Container, ContainerMount, Image, Package, ServiceName, Spec, Unit};
+use icefield_spec::{
+    BindMount, BindUpload, Container, ContainerMount, Image, Package, ServiceName, Spec, Unit, volume_key,
+};
 
 use super::{directory, open, path_in_cluster, within};
-use crate::volume_key::volume_key;
 
 /// A directory or file that is packed as a whole, for all binds of paths in it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +34,7 @@ pub(crate) struct LiveBinds {
 /// Replaces the read-only binds of VMs, which cannot mount a path of their node, by packages.
 fn package_for_vms(spec: &mut Spec, project: &Path) -> Result<(), CommandError> {
     for (name, unit) in units_mut(spec).filter(|(_, unit)| unit.run.vm().is_some()) {
-        if let Some(bind) = binds_of(unit).find(|bind| !project.join(&bind.path).is_dir()) {
+        if let Some(bind) = unit.binds().find(|bind| !project.join(&bind.path).is_dir()) {
             return Err(CommandError::new(format!(
                 "{name} runs in a VM, so its bind({:?}) must be a directory",
                 bind.path
@@ -59,11 +60,11 @@ pub fn upload(spec: &mut Spec, project: &Path) -> Result<(), CommandError> {
     let mut writable: BTreeMap<String, Vec<BindMount>> = BTreeMap::new();
     for (name, unit) in spec.units() {
         let namespace = name.namespace().unwrap_or_default().to_owned();
-        writable.entry(namespace).or_default().extend(binds_of(unit).filter(|bind| !bind.read_only).cloned());
+        writable.entry(namespace).or_default().extend(unit.binds().filter(|bind| !bind.read_only).cloned());
     }
     let mut packed: BTreeMap<BindRoot, BindUpload> = BTreeMap::new();
     for (name, unit) in units_mut(spec) {
-        let pending: Vec<BindMount> = binds_of(unit).filter(|bind| bind.upload.is_none()).cloned().collect();
+        let pending: Vec<BindMount> = unit.binds().filter(|bind| bind.upload.is_none()).cloned().collect();
         for bind in pending {
             let root = BindRoot::of(&bind, &writable[name.namespace().unwrap_or_default()]);
             let mut upload = match packed.get(&root) {
@@ -76,7 +77,7 @@ pub fn upload(spec: &mut Spec, project: &Path) -> Result<(), CommandError> {
             }
             if root.is_writable {
                 // The key follows the bind's own path. So the cluster notices if a new outer bind would hide its data.
-                let key = volume_key(BindUpload::VOLUME_PREFIX, &bind.path);
+                let key = bind.volume_key();
                 unit.volumes.entry(key.clone()).or_default().shared =
                     Some(volume_key(BindUpload::VOLUME_PREFIX, &root.path));
                 upload.volume = Some(key);
@@ -100,7 +101,7 @@ pub fn upload(spec: &mut Spec, project: &Path) -> Result<(), CommandError> {
 fn check_same_files(spec: &Spec) -> Result<(), CommandError> {
     let mut first_users = BTreeMap::new();
     for (name, unit) in spec.units() {
-        for bind in binds_of(unit) {
+        for bind in unit.binds() {
             let Some(BindUpload { package, volume: Some(key), .. }) = &bind.upload else { continue };
             let shared = unit.volumes.get(key).and_then(|volume| volume.shared.as_ref());
             let (first, files) = *first_users.entry((name.namespace(), shared)).or_insert((name, package));
@@ -159,7 +160,7 @@ impl LiveBinds {
     pub(crate) fn create(spec: &mut Spec, project: &Path) -> Result<Self, CommandError> {
         package_for_vms(spec, project)?;
         let mut live = Self::default();
-        for bind in spec.units().flat_map(|(_, unit)| binds_of(unit)) {
+        for bind in spec.units().flat_map(|(_, unit)| unit.binds()) {
             let mut ancestors = Path::new(&bind.path).ancestors();
             let existing = ancestors.find(|path| project.join(path).exists()).unwrap_or(".".as_ref());
             within(project, &existing.display().to_string())?;
@@ -214,13 +215,6 @@ fn nested_pattern(within: &Path, pattern: &str) -> String {
 /// Returns the project path `inner` relative to `outer`, if it is in there.
 fn relative_to<'a>(outer: &str, inner: &'a str) -> Option<&'a Path> {
     if outer == "." && inner != "." { Some(inner.as_ref()) } else { Path::new(inner).strip_prefix(outer).ok() }
-}
-
-fn binds_of(unit: &Unit) -> impl Iterator<Item = &BindMount> {
-    unit.run.containers().flat_map(|container| container.mounts.values()).filter_map(|mount| match mount {
-        ContainerMount::Bind(bind) => Some(bind),
-        _ => None,
-    })
 }
 
 fn units_mut(spec: &mut Spec) -> impl Iterator<Item = (&ServiceName, &mut Unit)> {

@@ -165,7 +165,7 @@ impl ServiceReader<'_, '_> {
             self.report_unread("pre_start", &hook);
             let role = Role::Sidecar(self.compose_name.to_owned());
             let draft = ServiceDraft { name: format!("pre-start-{}", index + 1), role, ..ServiceDraft::default() };
-            let step = ServiceReader { project: &mut *self.project, compose_name: self.compose_name, keys, draft };
+            let step = ServiceReader::new(self.project, self.compose_name, keys, draft);
             steps.push(step.read().task());
             self.note(Changed, "pre_start runs before each start of each replica");
         }

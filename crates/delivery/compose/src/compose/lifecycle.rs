@@ -180,14 +180,15 @@ impl ServiceReader<'_, '_> {
         self.draft.arguments.group("restart", "restart(", &options.0, ")");
     }
 
-    /// Compose stops a container before it starts the new one. Two copies of a scheduler or a database must not overlap.
+    /// Compose stops a container before it starts the new one. Two copies of a scheduler or a database must not overlap, but those of
+    /// a website should.
     fn update(&mut self) {
         let batch = match self.setting("deploy.update_config.parallelism", |text| text.parse::<u64>().ok()) {
             Some(0) => self.draft.replicas.max(1),
             other => other.unwrap_or(1),
         };
         // The default strategy starts the new replica first wherever ports and volumes allow it.
-        if self.text("deploy.update_config.order").as_deref() != Some("start-first") {
+        if self.text("deploy.update_config.order").map_or(!self.draft.has_routes, |order| order != "start-first") {
             // By default, each level of depends_on would take ten seconds.
             self.draft.arguments.set("update", format!("rolling(max_unavailable = {batch}, healthy_for = \"2s\")"));
         }

@@ -19,6 +19,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod units;
+mod website;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -69,8 +70,10 @@ pub struct ComposeOptions {
     pub profiles: Vec<String>,
     /// The project's name; by default `COMPOSE_PROJECT_NAME`, the file's `name`, or the directory's name.
     pub name: Option<String>,
-    /// True to serve the project's website through the shared gateway, and to publish no ports.
-    pub route_website: bool,
+    /// True if the cluster has a shared gateway. The project's website then gets a route, and only `x-icefield` publishes ports.
+    pub has_gateway: bool,
+    /// True for a branch's environment, which must leave the published ports to production.
+    pub is_branch: bool,
     /// True to give each service a memory limit and to reserve all of it, as a memory quota requires.
     pub reserve_memory_limits: bool,
 }
@@ -87,6 +90,8 @@ pub struct ComposeConversion {
     pub secrets: BTreeMap<String, SecretSource>,
     /// The Starlark for the services, jobs and rules: all that a team's stack needs.
     pub workloads: String,
+    /// True if a service has a route.
+    pub has_routes: bool,
     /// The Starlark for a node that fits them.
     node: String,
 }

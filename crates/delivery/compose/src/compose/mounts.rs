@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::service::{ServiceReader, quoted};
+use super::service::{Role, ServiceReader, quoted};
 use super::units::boolean;
 use super::{ProjectEntry, SecretSource, paths};
 use crate::notes::Severity::{Blocking, Changed, Info};
@@ -40,12 +40,20 @@ impl ServiceReader<'_, '_> {
     pub(super) fn mounts(&mut self) {
         let mut mounts = SourceList::default();
         let mut tmpfs = BTreeSet::new();
+        let mut backups = self.extension.take("backup");
+        if boolean(backups.as_text()) == Some(false) && self.draft.role == Role::Service {
+            self.draft.arguments.set("backup", "False");
+        }
         for mut item in self.keys.take("volumes").items() {
             let target = paths::join("/", item.take("target").as_text());
             if item.at("type").as_text() == "tmpfs" {
                 tmpfs.insert(target);
-            } else if let Some(source) = self.mount_source(&target, &item) {
-                mounts.entry(&target, source);
+            } else {
+                let backup = Self::backup_argument(backups.get(&target).unwrap_or(&backups).as_text());
+                backups.remove(&target);
+                if let Some(source) = self.mount_source(&target, &item, &backup) {
+                    mounts.entry(&target, source);
+                }
             }
             for key in ["type", "source", "read_only", "volume.nocopy", "volume.subpath", "image"] {
                 item.take(key);
@@ -55,6 +63,11 @@ impl ServiceReader<'_, '_> {
                 item.take(key);
             }
             self.report_unread("volumes", &item);
+        }
+        self.extension.take("overwrite");
+        if matches!(backups, Yaml::List(_)) || !backups.as_map().is_empty() {
+            let message = "x-icefield.backup is false, a cron pattern, or a map from the targets of `volumes` to these";
+            self.note(Blocking, message);
         }
         for section in ["secrets", "configs"] {
             for item in self.keys.take(section).items() {
@@ -73,6 +86,16 @@ impl ServiceReader<'_, '_> {
         self.devices();
     }
 
+    /// Returns the argument `backup` for a value of `x-icefield.backup`; none for the default.
+    fn backup_argument(value: &str) -> Vec<String> {
+        let policy = match boolean(value) {
+            None if value.is_empty() => return Vec::new(),
+            None => format!("backup(schedule = {})", quote(value)),
+            Some(is_on) => (if is_on { "True" } else { "False" }).to_owned(),
+        };
+        vec![format!("backup = {policy}")]
+    }
+
     fn devices(&mut self) {
         let mut devices = Vec::new();
         for mut item in self.keys.take("devices").items() {
@@ -89,15 +112,15 @@ impl ServiceReader<'_, '_> {
     }
 
     /// Returns the value in `mounts` for an item of `volumes`; `None` after a note.
-    fn mount_source(&mut self, target: &str, item: &Yaml) -> Option<String> {
+    fn mount_source(&mut self, target: &str, item: &Yaml, backup: &[String]) -> Option<String> {
         let source = item.at("source").as_text();
         let read_only = boolean(item.at("read_only").as_text()) == Some(true);
         let subpath = paths::clean(item.at("volume.subpath").as_text());
         let name = match item.at("type").as_text() {
-            "bind" => return self.bind(source, read_only),
+            "bind" => return self.bind(source, read_only, backup),
             "volume" if source.is_empty() => {
                 let name = self.project.volume_name(&format!("{}{target}", self.compose_name));
-                self.draft.volumes.insert(name.clone(), "volume()".to_owned());
+                self.draft.volumes.insert(name.clone(), enclose("volume(", backup, ")"));
                 name
             }
             "volume" => {
@@ -106,7 +129,9 @@ impl ServiceReader<'_, '_> {
                     return None;
                 };
                 match VolumeBacking::of(definition) {
-                    Some(VolumeBacking::Bind(path)) => return self.bind(&paths::join(&path, &subpath), read_only),
+                    Some(VolumeBacking::Bind(path)) => {
+                        return self.bind(&paths::join(&path, &subpath), read_only, backup);
+                    }
                     Some(VolumeBacking::Nfs(call)) => {
                         let name = self.project.volume_name(source);
                         self.draft.volumes.insert(name.clone(), call);
@@ -114,9 +139,9 @@ impl ServiceReader<'_, '_> {
                     }
                     Some(VolumeBacking::Tmpfs) => {
                         self.note(Changed, format!("the volume {source} is on disk, and keeps its files"));
-                        self.shared_volume(source)
+                        self.shared_volume(source, backup)
                     }
-                    None => self.shared_volume(source),
+                    None => self.shared_volume(source, backup),
                 }
             }
             other => {
@@ -138,14 +163,15 @@ impl ServiceReader<'_, '_> {
     }
 
     /// Declares a volume, and returns its name. It is shared even with one user, so that adding a second one keeps the data.
-    fn shared_volume(&mut self, source: &str) -> String {
+    fn shared_volume(&mut self, source: &str, backup: &[String]) -> String {
         let name = self.project.volume_name(source);
-        self.draft.volumes.insert(name.clone(), format!("volume(shared = {})", quote(&name)));
+        let arguments = [&[format!("shared = {}", quote(&name))], backup].concat();
+        self.draft.volumes.insert(name.clone(), enclose("volume(", &arguments, ")"));
         self.draft.storage.insert(name.clone(), true);
         name
     }
 
-    fn bind(&mut self, source: &str, read_only: bool) -> Option<String> {
+    fn bind(&mut self, source: &str, read_only: bool, backup: &[String]) -> Option<String> {
         if !paths::is_host_path(source) {
             let path = self.project.output_path(source);
             *self.draft.storage.entry(format!("./{path}")).or_default() |= !read_only;
@@ -156,7 +182,9 @@ impl ServiceReader<'_, '_> {
                 return Some(format!("bind({}, read_only = True)", quote(&path)));
             }
             self.note(Info, "bind mounts are live in `icefield dev`; a cluster writes to its own persistent copy");
-            return Some(format!("bind({})", quote(&path)));
+            let overwrite = (boolean(self.extension.at("overwrite").as_text()) == Some(true))
+                .then(|| "overwrite = True".to_owned());
+            return Some(enclose("bind(", &[&[quote(&path)], backup, overwrite.as_slice()].concat(), ")"));
         }
         if source.ends_with("docker.sock") || source.starts_with("/var/lib/docker") {
             self.note(Blocking, format!("{source} is not mounted: nodes run no Docker daemon"));
@@ -172,7 +200,7 @@ impl ServiceReader<'_, '_> {
                 return None;
             }
             self.note(Changed, format!("{source} becomes a volume, which starts empty; see `icefield volume import`"));
-            return Some(format!("mount({}, seed = False)", quote(&self.shared_volume(source))));
+            return Some(format!("mount({}, seed = False)", quote(&self.shared_volume(source, backup))));
         }
         self.draft.needs_root = true;
         self.note(Changed, "host paths must exist on the node, and do not pin the service to it; see require");
@@ -192,7 +220,7 @@ impl ServiceReader<'_, '_> {
         let content = match (section, file, definition.get("content")) {
             ("secrets", ..) => self.secret(&source, definition),
             (_, Some(file), _) => {
-                if let Some(bound) = self.bind(file, true) {
+                if let Some(bound) = self.bind(file, true, &[]) {
                     mounts.entry(&target, bound);
                 }
                 return;

@@ -1,138 +1,136 @@
-//! Published ports. Nothing else needs declaring: services reach all ports of each other.
+//! Published ports and routes. Nothing else needs declaring: services reach all ports of each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use icefield_spec::PortKind;
+
 use super::load::port_range;
 use super::service::{Role, ServiceReader};
 use crate::notes::Severity::{Blocking, Changed, Info};
-use crate::starlark::{SourceList, quote, unique_name};
+use crate::starlark::{SourceList, enclose, quote, unique_name};
 use crate::yaml::Yaml;
 
 const MAX_PORTS: usize = 1_000;
-/// The container ports that are assumed to speak HTTP.
-const HTTP_PORTS: [&str; 4] = ["80", "3000", "8000", "8080"];
-/// The usual names of the service that browsers connect to, the most likely one first.
-const WEBSITE_NAMES: [&str; 6] = ["proxy", "nginx", "web", "frontend", "app", "api"];
 
-/// The container port that serves a project's website.
-pub(super) struct WebsitePort {
-    /// The Compose name of its service.
-    service: String,
-    target: String,
+pub(super) fn is_loopback(address: &str) -> bool {
+    address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-impl WebsitePort {
-    /// Picks among the TCP ports that are published to everybody: port 80 of the host, else the only HTTP port of a service with one of
-    /// [`WEBSITE_NAMES`], else the only one of the project.
-    pub(super) fn find(services: &BTreeMap<String, Yaml>) -> Option<Self> {
-        let mut candidates = BTreeSet::new();
-        for (service, keys) in services {
-            for port in keys.at("ports").as_list() {
-                let [address, published, target, protocol] =
-                    ["host_ip", "published", "target", "protocol"].map(|key| port.at(key).as_text());
-                if !protocol.eq_ignore_ascii_case("tcp") || !is_wildcard(address) {
-                    continue;
-                }
-                if published == "80" {
-                    return Some(Self { service: service.clone(), target: target.to_owned() });
-                }
-                let is_only_port_of_site = WEBSITE_NAMES.contains(&service.as_str())
-                    && keys.at("ports").as_list().len() == 1
-                    && !target.ends_with("443");
-                if HTTP_PORTS.contains(&target) || HTTP_PORTS.contains(&published) || is_only_port_of_site {
-                    candidates.insert((service.as_str(), target));
-                }
-            }
-        }
-        if let Some(name) = WEBSITE_NAMES.into_iter().find(|name| candidates.iter().any(|(service, _)| service == name))
-        {
-            candidates.retain(|(service, _)| *service == name);
-        }
-        let (service, target) = candidates.pop_first()?;
-        candidates.is_empty().then(|| Self { service: service.to_owned(), target: target.to_owned() })
+/// The arguments `ports` and `publish` of a service.
+struct PortTable {
+    ports: SourceList,
+    publish: SourceList,
+    names: BTreeSet<String>,
+}
+
+impl PortTable {
+    /// Declares a port, and returns its name. That only decides whether `icefield dev` prints a URL.
+    fn declare(&mut self, target: u16, protocol: &str, is_http: bool) -> String {
+        let wanted =
+            if is_http && !self.names.contains("http") { "http".to_owned() } else { format!("{protocol}-{target}") };
+        let name = unique_name(&wanted, |name| self.names.contains(name));
+        self.ports.entry(&name, quote(&format!("{target}/{protocol}")));
+        self.names.insert(name.clone());
+        name
     }
 }
 
-fn is_wildcard(address: &str) -> bool {
-    address.is_empty() || address.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
-}
-
 impl ServiceReader<'_, '_> {
-    /// Reads `ports`. Each port defines a variable, which must not be one of `environment`.
+    /// Reads `ports`, and the `routes` and `publish` of `x-icefield`. Each port defines a variable, which must not be one of `environment`.
     pub(super) fn ports(&mut self, environment: &Yaml) {
-        let items = self.keys.take("ports").items();
-        if self.draft.host_network && !items.is_empty() {
-            return self.note(Info, "ports is ignored with host networking, as in Compose");
+        let reserved = environment.get("PORT_HTTP").map(|_| "http".to_owned());
+        let mut table = PortTable {
+            ports: SourceList::default(),
+            publish: SourceList::default(),
+            names: reserved.into_iter().collect(),
+        };
+        let mut routed = self.routes(&mut table);
+        let mut items = self.keys.take("ports").items();
+        let is_chosen = self.extension.get("publish").is_some();
+        if is_chosen {
+            items = self.extension.take("publish").items();
+        }
+        if self.draft.host_network && !std::mem::take(&mut items).is_empty() {
+            self.note(Info, "ports is ignored with host networking, as in Compose");
         }
         if items.len() > MAX_PORTS {
             return self.note(Blocking, format!("more than {MAX_PORTS} published ports; use network_mode: host"));
         }
-        let mut names = BTreeSet::new();
         let mut seen = BTreeSet::new();
-        let mut ports = SourceList::default();
-        let mut publish = SourceList::default();
-        let mut routes = None;
         for mut item in items {
             let [address, published, target, protocol] =
                 ["host_ip", "published", "target", "protocol"].map(|key| item.take(key).as_text().to_ascii_lowercase());
             self.report_unread("ports", &item);
-            let inside = format!("{target}/{protocol}");
-            if !matches!(target.parse::<u16>(), Ok(1..)) || !["tcp", "udp"].contains(&protocol.as_str()) {
-                self.note(Blocking, format!("{inside} is not a TCP or UDP port"));
+            let (Ok(target @ 1..), "tcp" | "udp") = (target.parse::<u16>(), protocol.as_str()) else {
+                self.note(Blocking, format!("{target}/{protocol} is not a TCP or UDP port"));
                 continue;
-            }
-            let is_routed = protocol == "tcp" && is_wildcard(&address) && self.is_website(&target);
-            // Such a port is usually a database's, published for development. Two branches could not share it either.
-            if !is_routed && !self.project.publishes_ports {
-                self.note(
-                    Changed,
-                    format!("port {inside} is open only within the project; `icefield import` shows how to publish it"),
-                );
-                continue;
-            }
-            let outside = if is_routed {
-                None
-            } else {
-                let Some(outside) = self.node_port(&address, &published) else { continue };
-                Some(outside)
             };
-            // Files often publish a port once for IPv4 and once for IPv6.
-            if !seen.insert((inside.clone(), outside.clone())) {
+            let is_tcp = protocol == "tcp";
+            // Such a port is usually a database's, published for development.
+            if self.project.has_gateway && !is_chosen {
+                if !(is_tcp && routed.contains_key(&target)) {
+                    let parts = [address, published, target.to_string()];
+                    let mapping = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(":");
+                    let line = format!("x-icefield: {{publish: [\"{mapping}{}\"]}}", if is_tcp { "" } else { "/udp" });
+                    self.note(
+                        Changed,
+                        format!("port {target} is open only within the project; to publish it, add `{line}`"),
+                    );
+                }
                 continue;
             }
-            // The name only decides whether `icefield dev` prints a URL, and the default port of a route.
-            let is_http = protocol == "tcp"
-                && (is_routed || HTTP_PORTS.contains(&target.as_str()))
-                && environment.get("PORT_HTTP").is_none()
-                && !names.contains("http");
-            let wanted = if is_http { "http".to_owned() } else { format!("{protocol}-{target}") };
-            let name = unique_name(&wanted, |name| names.contains(name));
-            ports.entry(&name, quote(&inside));
-            if let Some(outside) = outside {
-                publish.entry(&name, outside);
-            } else {
-                self.note(Changed, format!("port {target} is served by the gateway instead of being published"));
-                routes = Some(format!("[route(\"/*\", to = {})]", quote(&format!("{}:{name}", self.draft.name))));
+            let Some(mut outside) = self.node_port(&address, &published) else { continue };
+            // Files often publish a port once for IPv4 and once for IPv6.
+            if !seen.insert((target, is_tcp, outside.clone())) {
+                continue;
             }
-            names.insert(name);
+            let name = is_tcp.then(|| routed.remove(&target)).flatten();
+            let is_http = is_tcp && PortKind::of(target) <= PortKind::Web;
+            let name = name.unwrap_or_else(|| table.declare(target, &protocol, is_http));
+            if self.project.is_branch && is_chosen {
+                if is_loopback(&address) {
+                    self.note(Changed, format!("a branch does not publish port {target} on localhost"));
+                    continue;
+                }
+                self.note(Changed, "a branch gets free ports of its node instead of the published ones");
+                "dynamic()".clone_into(&mut outside);
+            }
+            table.publish.entry(&name, outside);
         }
-        self.draft.arguments.group("ports", "{", &ports.0, "}");
-        self.draft.container.group("publish", "{", &publish.0, "}");
-        if let Some(routes) = routes {
-            self.draft.arguments.set("routes", routes);
-        }
+        self.draft.arguments.group("ports", "{", &table.ports.0, "}");
+        self.draft.container.group("publish", "{", &table.publish.0, "}");
     }
 
-    fn is_website(&self, target: &str) -> bool {
-        let Some(website) = &self.project.website else { return false };
-        self.draft.role == Role::Service && website.service == self.compose_name && website.target == target
+    /// Reads `routes`, whose items are `PORT` or `PATTERN:PORT`. Returns the names of their ports.
+    fn routes(&mut self, table: &mut PortTable) -> BTreeMap<u16, String> {
+        let mut names = BTreeMap::new();
+        if self.draft.role != Role::Service || self.extension.get("routes").is_none() {
+            return names;
+        }
+        let mut routes = Vec::new();
+        for item in self.extension.take("routes").items() {
+            let text = item.as_text();
+            let (pattern, port) = text.rsplit_once(':').unwrap_or(("/*", text));
+            let Ok(port @ 1..) = port.parse::<u16>() else {
+                self.note(
+                    Blocking,
+                    format!("a route is a port of the container, or like \"example.com:8000\", and not {text:?}"),
+                );
+                continue;
+            };
+            let name = names.entry(port).or_insert_with(|| table.declare(port, "tcp", true));
+            routes.push(format!("route({}, to = {})", quote(pattern), quote(&format!("{}:{name}", self.draft.name))));
+        }
+        self.draft.has_routes = !routes.is_empty();
+        self.draft.arguments.set("routes", enclose("[", &routes, "]"));
+        names
     }
 
     /// Returns the value for `publish`; `None` if it would open the port to more clients than Compose does.
     fn node_port(&mut self, address: &str, published: &str) -> Option<String> {
         let parsed = address.parse::<IpAddr>().ok();
-        let is_loopback = parsed.is_some_and(|address| address.is_loopback());
+        let is_loopback = is_loopback(address);
         if !address.is_empty() && !is_loopback && !parsed.is_some_and(|address| address.is_unspecified()) {
             self.note(Blocking, format!("ports cannot be published on {address} alone; use 127.0.0.1 or no address"));
             return None;

@@ -8,10 +8,9 @@ use icefield_spec::{BindUpload, Revision};
 use super::load::LoadedProject;
 use super::mounts::VolumeBacking;
 use super::networks::allow_rules;
-use super::ports::WebsitePort;
 use super::relations::Relations;
 use super::service::{Role, ServiceDraft, ServiceReader};
-use super::{ComposeConversion, ComposeError, ComposeOptions, ProjectFiles, SecretSource, keys, paths};
+use super::{ComposeConversion, ComposeError, ComposeOptions, ProjectFiles, SecretSource, keys, paths, website};
 use crate::notes::Notes;
 use crate::notes::Severity::{Blocking, Changed, Info};
 use crate::starlark::{quote, valid_name};
@@ -65,12 +64,12 @@ pub(super) struct ProjectContext<'a> {
     pub(super) secret_names: NameTable,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) notes: Notes,
-    /// False if the project is reached only through the gateway.
-    pub(super) publishes_ports: bool,
+    /// See [`ComposeOptions::has_gateway`].
+    pub(super) has_gateway: bool,
+    /// See [`ComposeOptions::is_branch`].
+    pub(super) is_branch: bool,
     /// See [`ComposeOptions::reserve_memory_limits`].
     pub(super) reserve_memory_limits: bool,
-    /// The port that gets a route instead of being published.
-    pub(super) website: Option<WebsitePort>,
 }
 
 impl ProjectContext<'_> {
@@ -107,6 +106,9 @@ pub(super) fn translate(
     let relations = Relations::resolve(&mut project)?;
     charge_copies(&mut project)?;
     report_definitions(&mut project);
+    if options.has_gateway {
+        website::add_route(&mut project.services, &mut project.notes);
+    }
     let root = common_root(&project, directory);
     let LoadedProject { name, services, definitions, notes, .. } = project;
     let names_in = |section| NameTable::new(definitions.at(section).as_map().iter().map(|(name, _)| name));
@@ -120,9 +122,9 @@ pub(super) fn translate(
         secret_names: names_in("secrets"),
         secrets: BTreeMap::new(),
         notes,
-        publishes_ports: !options.route_website,
+        has_gateway: options.has_gateway,
+        is_branch: options.is_branch,
         reserve_memory_limits: options.reserve_memory_limits,
-        website: if options.route_website { WebsitePort::find(&services) } else { None },
     };
     let mut service_names = NameTable::new(services.keys());
     let mut drafts = BTreeMap::new();
@@ -136,7 +138,7 @@ pub(super) fn translate(
         if draft.name != compose_name {
             context.notes.add(Info, &compose_name, "renamed to a-z, 0-9 and '-'; the old name still resolves");
         }
-        let draft = ServiceReader { project: &mut context, compose_name: &compose_name, keys, draft }.read();
+        let draft = ServiceReader::new(&mut context, &compose_name, keys, draft).read();
         drafts.insert(compose_name, draft);
     }
     let ProjectContext { root, secrets, mut notes, volume_names, .. } = context;
@@ -148,8 +150,9 @@ pub(super) fn translate(
     let mut drafts = attach_sidecars(drafts, &mut notes);
     propagate_root_user(&mut drafts, &mut notes);
     let node = node(&drafts);
+    let has_routes = drafts.values().any(|draft| draft.has_routes);
     let workloads = workloads(drafts, &relations, &mut notes);
-    Ok(ComposeConversion { name: valid_name(&name), root, notes, secrets, workloads, node })
+    Ok(ComposeConversion { name: valid_name(&name), root, notes, secrets, workloads, has_routes, node })
 }
 
 /// Charges the budget for what the translation repeats: a definition for each use, and a service for each of its hooks.
@@ -174,6 +177,9 @@ fn report_definitions(project: &mut LoadedProject) {
     let mut rest = project.definitions.clone();
     rest.take("version");
     rest.take("name");
+    if rest.take("x-icefield") != Yaml::Null {
+        project.notes.add(Blocking, "", "x-icefield belongs into a service");
+    }
     for (section, table, translated) in [
         ("networks", keys::NETWORK, &["name"][..]),
         ("volumes", keys::STORAGE, &["name"]),
@@ -191,6 +197,9 @@ fn report_definitions(project: &mut LoadedProject) {
             }
             if section == "volumes" && VolumeBacking::of(&definition).is_some() {
                 definition.take("driver_opts");
+            }
+            if definition.get("x-icefield").is_some() {
+                project.notes.add(Blocking, &format!("{section}.{name}"), "x-icefield belongs into a service");
             }
             for key in translated {
                 definition.take(key);

@@ -44,6 +44,7 @@ pub(super) struct ServiceDraft {
     pub(super) needs_root: bool,
     pub(super) networks: BTreeSet<String>,
     pub(super) host_network: bool,
+    pub(super) has_routes: bool,
     pub(super) aliases: BTreeSet<String>,
     pub(super) replicas: u64,
     /// The CPU request of each replica.
@@ -99,10 +100,21 @@ pub(super) struct ServiceReader<'a, 'p> {
     pub(super) compose_name: &'a str,
     /// The keys that have not been read yet.
     pub(super) keys: Yaml,
+    /// The keys of `x-icefield` that have not been read yet.
+    pub(super) extension: Yaml,
     pub(super) draft: ServiceDraft,
 }
 
-impl ServiceReader<'_, '_> {
+impl<'a, 'p> ServiceReader<'a, 'p> {
+    pub(super) fn new(
+        project: &'a mut ProjectContext<'p>,
+        compose_name: &'a str,
+        mut keys: Yaml,
+        draft: ServiceDraft,
+    ) -> Self {
+        Self { project, compose_name, extension: keys.take("x-icefield"), keys, draft }
+    }
+
     pub(super) fn read(mut self) -> ServiceDraft {
         let original = self.keys.clone();
         self.container();
@@ -120,6 +132,12 @@ impl ServiceReader<'_, '_> {
         }
         let rest = std::mem::take(&mut self.keys);
         self.report_unread("", &rest);
+        if !matches!(&self.extension, Yaml::Null) && self.extension != Yaml::Map(Vec::new()) {
+            let unread = self.extension.as_map().first().map_or("this value", |(key, _)| key);
+            let message =
+                format!("x-icefield cannot have {unread} here; a service takes routes, publish, backup and overwrite");
+            self.note(Severity::Blocking, message);
+        }
         self.draft
     }
 

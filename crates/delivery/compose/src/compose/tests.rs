@@ -5,7 +5,7 @@ use icefield_lang::{DirectoryLoader, Limits};
 use proptest::prelude::*;
 
 use super::*;
-use crate::notes::Severity::{Blocking, Changed, Info};
+use crate::notes::Severity::{Blocking, Changed, Doubtful, Info};
 
 struct FixtureDirectory(PathBuf);
 
@@ -90,6 +90,8 @@ fn keys_become_valid_declarations() {
         ("volumes: ['../out:/out', './in:/in']", r#"{"/out": bind("out"), "/in": bind("test/in")}"#),
         ("volumes: ['bind-data:/d:ro,nocopy']", r#"mount("volume-bind-data", read_only = True, seed = False)"#),
         ("volumes: ['n:/n']", r#"nfs("nas", "/x", options = "hard", shared = True)"#),
+        ("volumes: ['./in:/in'], x-icefield: {backup: false}", r#"bind("in", backup = False)"#),
+        ("volumes: ['./in:/in', /a], x-icefield: {backup: {/in: '0 * * * *'}}", r#"backup(schedule = "0 * * * *")"#),
         ("devices: [/dev/fuse]", r#"user = "root""#),
         ("network_mode: host, ports: ['81:8080']", r#"container("own", network = "host")"#),
         ("network_mode: none", "allow(\"a\", to = \"a\")\nallow(\"b\", to = \"b\")"),
@@ -125,6 +127,9 @@ fn other_keys_get_a_ranked_note() {
         ("ports: ['1-2000:1-2000']", Blocking, "more than 1000"),
         ("mem_limit: 99999999999999999999g", Blocking, "mem_limit"),
         ("cpus: 2, privileged: false, x-own: 1", Changed, "cpus is dropped"),
+        ("x-icefield: {route: 80}", Blocking, "cannot have route here"),
+        ("x-icefield: {routes: [example.com]}", Blocking, "a route is a port"),
+        ("x-icefield: {backup: {/nowhere: false}}", Blocking, "x-icefield.backup"),
         ("labels: [a=b]", Info, "labels is dropped"),
     ] {
         let notes = service_with(keys).notes;
@@ -183,30 +188,60 @@ proptest! {
         let text = "name: T\nT: 1\nconfigs: {T: {content: T}}\nsecrets: {T: {file: T}}\nservices:\n  ? T\n  : {image: T, T: 1, \
             build: {context: T, target: T, args: [T]}, command: T, entrypoint: [T], environment: {A: T, T: T}, user: T, \
             ports: [{target: T, published: T}], volumes: [T], tmpfs: T, secrets: [T], configs: [T], hostname: T, extra_hosts: [T], working_dir: T, restart: T, \
-            cap_add: [T], devices: [T], ulimits: {T: 1}, healthcheck: {test: T, interval: T}}";
+            x-icefield: {routes: [T], backup: T, T: T}, cap_add: [T], devices: [T], ulimits: {T: 1}, healthcheck: {test: T, interval: T}}";
         let hostile = parts.concat();
         let starlark = converted(&text.replace('T', &crate::starlark::quote(&hostile))).unwrap().starlark("test");
         prop_assert!(!code(&starlark).contains("evil") && !starlark.contains('\r'), "{starlark}");
     }
 }
 
+fn behind_a_gateway(text: &str, is_branch: bool) -> ComposeConversion {
+    let options =
+        ComposeOptions { directory: "/srv/test".into(), has_gateway: true, is_branch, ..ComposeOptions::default() };
+    convert(&options, &SingleFile(text)).unwrap()
+}
+
 #[test]
-fn only_an_unambiguous_public_website_gets_a_route() {
-    for (web, admin, route) in [
-        ("'8080:80'", "'80:9000', '[::]:80:9000'", Some(r#"[route("/*", to = "admin:http")],"#)),
-        ("'5000:5000'", "'8081:8080'", Some(r#"[route("/*", to = "web:http")],"#)),
-        ("'127.0.0.1:80:80'", "'5432:5432'", None),
-        ("", "'3000:3000', '8000:8000'", None),
+fn the_website_is_guessed_and_a_doubt_names_the_line_to_add() {
+    for (web, admin, route, doubt) in [
+        ("'3001:3001'", "'5432:5432'", Some("web:http"), ""),
+        ("'8080:80'", "'80:9000', '[::]:80:9000'", Some("admin:http"), "routes: [80]}` to web"),
+        ("'5000:5000'", "'8081:8080'", Some("web:http"), "routes: [5000]"),
+        ("'127.0.0.1:8080:80'", "", Some("web:http"), "routes: []"),
+        ("'80:80', '443:443'", "", Some("web:http"), "terminates TLS"),
+        ("'222:22'", "'5432:5432', '53:53/udp'", None, "no service gets a URL"),
     ] {
         let text = format!("services: {{web: {{image: i, ports: [{web}]}}, admin: {{image: i, ports: [{admin}]}}}}");
-        let options =
-            ComposeOptions { directory: "/srv/test".into(), route_website: true, ..ComposeOptions::default() };
-        let starlark = convert(&options, &SingleFile(&text)).unwrap().starlark("test");
+        let conversion = behind_a_gateway(&text, false);
+        let starlark = conversion.starlark("test");
         let routes: Vec<_> = starlark.lines().filter_map(|line| line.strip_prefix("    routes = ")).collect();
-        assert_eq!(routes, route.as_slice(), "{starlark}");
-        assert!(!starlark.contains("publish =") && starlark.contains("is open only within"), "{starlark}");
-        // Another port named http could get the default route.
-        assert_eq!(starlark.matches("ports =").count(), routes.len(), "{starlark}");
+        assert_eq!(routes, route.map(|to| format!(r#"[route("/*", to = "{to}")],"#)).as_slice(), "{starlark}");
+        let doubts = conversion.notes.section(Doubtful);
+        assert!(doubts.contains(doubt) && doubts.is_empty() == doubt.is_empty(), "{starlark}");
+        assert!(!starlark.contains("publish ="), "{starlark}");
+        // Only the other services stop before they are replaced.
+        assert_eq!(starlark.matches("update =").count(), 2 - routes.len(), "{starlark}");
+        assert_evaluates(&starlark);
+    }
+    let tool = behind_a_gateway("services: {db-admin: {image: adminer, ports: ['127.0.0.1:8080:8080']}}", false);
+    assert!(!tool.has_routes);
+}
+
+#[test]
+fn x_icefield_names_routes_and_published_ports() {
+    let text = "services: {git: {image: i, ports: ['3000:3000', '222:22'], x-icefield: {routes: [3000, 'git.example.com:3000'], \
+                publish: ['222:22']}}, web: {image: i, ports: ['80:80']}}";
+    for (conversion, published) in [
+        (behind_a_gateway(text, false), r#"publish = {"tcp-22": 222}"#),
+        (behind_a_gateway(text, true), r#"publish = {"tcp-22": dynamic()}"#),
+        (converted(text).unwrap(), r#"publish = {"tcp-22": 222}"#),
+    ] {
+        let starlark = conversion.starlark("test");
+        assert!(
+            starlark.contains(published) && starlark.contains(r#"route("git.example.com", to = "git:http")"#),
+            "{starlark}"
+        );
+        assert_eq!((starlark.matches("route(").count(), conversion.notes.section(Doubtful)), (2, String::new()));
         assert_evaluates(&starlark);
     }
 }

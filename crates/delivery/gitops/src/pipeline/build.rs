@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::operations::GetCaller;
 use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
+use icefield_build::ImagePins;
 use icefield_build::packages::{publish, send_from};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
@@ -34,6 +35,8 @@ pub(super) struct Commit<'a> {
     /// The stack's directory in the repository; empty for the root.
     pub(super) directory: &'a str,
     pub(super) variables: &'a BTreeMap<String, String>,
+    /// True to update the images to what their tags point to.
+    pub(super) pull: bool,
 }
 
 impl Pipeline<'_> {
@@ -45,13 +48,20 @@ impl Pipeline<'_> {
         is_dry_run: bool,
     ) -> Result<Spec, CommandError> {
         let session = self.session;
-        let applied_spec = session.wait(applied_spec(self.client));
-        let (policy, team) = match commit.stack {
-            None => (applied_spec.map(|spec| spec.push_policy()).unwrap_or_default(), None),
-            Some(name) => {
-                applied_spec.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(TeamContext::new(name, spec)?)))))?
-            }
+        let applied = match commit.stack {
+            Some(_) => Some(session.wait(applied_spec(self.client))?),
+            None => session.wait(self.client.spec())?,
         };
+        let policy = applied.as_ref().map(Spec::push_policy).unwrap_or_default();
+        let pins = match &applied {
+            Some(applied) if !commit.pull => ImagePins::of(applied, commit.stack),
+            _ => ImagePins::update(),
+        };
+        let team = commit
+            .stack
+            .zip(applied)
+            .map(|(name, applied)| TeamContext::new(name, applied).map(Box::new))
+            .transpose()?;
         let step = BuildStep::ListSharedPaths { team: team.clone(), variables: commit.variables.clone() };
         let mut job = BuildJob { directory: commit.directory.to_owned(), policy, step };
         self.check_out(checkout, &job)?;
@@ -70,7 +80,7 @@ impl Pipeline<'_> {
             });
             let logins = logins.collect::<Result<_, _>>()?;
             let systems = session.wait(icefield_build::reported_systems(self.client))?;
-            job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems };
+            job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems, pins };
             let team = commit.stack.map(StackName::team);
             let waiting = || (self.notify)("… waiting for other builds on this server");
             // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.

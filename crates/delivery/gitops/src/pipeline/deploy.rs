@@ -132,8 +132,13 @@ impl Pipeline<'_> {
             cache: session.downloads(),
         };
         let mut checkout = Checkout::new(git, commit, &fetcher, self.notify)?;
-        let commit =
-            Commit { stack: Some(&deploy.stack), branch: deploy.branch, directory: &directory, variables: &variables };
+        let commit = Commit {
+            stack: Some(&deploy.stack),
+            branch: deploy.branch,
+            directory: &directory,
+            variables: &variables,
+            pull: deploy.options.pull,
+        };
         self.build(&commit, &mut checkout, deploy.options.dry_run)
     }
 

@@ -14,9 +14,10 @@ use icefield_command::client::NO_WAIT;
 use icefield_command::exit_code::FAILED;
 use icefield_command::format::shortened;
 use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, Unfinished, service_progress, websites};
-use icefield_spec::{Revision, ServiceName, Spec, Unit};
+use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Unit};
 
 use super::Pipeline;
+use super::urls::UrlReport;
 
 /// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -165,14 +166,29 @@ impl Pipeline<'_> {
             Some(stack) if stack.withdraws => "is rolled back",
             _ => "is deployed",
         };
-        (self.notify)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
-        let mut routes = Vec::new();
-        if let Some(stack) = request.stack_name() {
-            match self.report_urls(stack, &status.nodes).await {
-                Ok(reported) => routes = reported,
-                Err(error) => (self.notify)(&format!("! cannot check the URLs: {error}")),
+        let mut urls = UrlReport::default();
+        if let Some(stack) = &request.stack {
+            let is_new = !stack.withdraws && !changed.is_empty();
+            match self.check_urls((&stack.name, &request.spec), &status.nodes, is_new).await {
+                Ok(report) => urls = report,
+                Err(error) => urls.lines.push(format!("! cannot check the URLs: {error}")),
             }
         }
+        let UrlReport { routes, lines, failures } = urls;
+        if !failures.is_empty() {
+            let failed =
+                status.services.iter().filter(|service| failures.iter().any(|(name, _)| *name == service.name));
+            for service in failed.take(MAX_LOGS_SHOWN) {
+                if let Some(replica) = service.replicas.first() {
+                    self.show_log(&service.name, replica.index, None).await;
+                }
+            }
+            let error = CommandError::new("the release does not serve its URL").code(FAILED);
+            let error = failures.into_iter().fold(error, |error, (_, reason)| error.cause(reason));
+            return Ok(Some(error.cause("to deploy it all the same, use `git push -o no-wait`")));
+        }
+        (self.notify)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
+        lines.iter().for_each(|line| (self.notify)(line));
         addresses(&request.spec, &status, &routes).iter().for_each(|address| (self.notify)(&format!("  {address}")));
         Ok(None)
     }
@@ -209,22 +225,25 @@ impl Pipeline<'_> {
             Some((&job.name, attempt.index, attempt.node.clone()))
         });
         for (name, index, node) in replicas.chain(jobs) {
-            if shown.len() >= MAX_LOGS_SHOWN || !shown.insert(name.clone()) {
-                continue;
+            if shown.len() < MAX_LOGS_SHOWN && shown.insert(name.clone()) {
+                self.show_log(name, index, node).await;
             }
-            let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
-            let read = async {
-                let mut log = self.client.logs(name, index, &request).await.ok()?;
-                while let Some(piece) = log.next().await.ok()? {
-                    piece.lines.iter().for_each(|line| {
-                        (self.notify)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
-                    });
-                }
-                Some(())
-            };
-            // Best effort: logs do not affect the rollout's result.
-            let _ = tokio::time::timeout(Duration::from_secs(5), read).await;
         }
+    }
+
+    async fn show_log(&self, name: &ServiceName, index: ReplicaIndex, node: Option<Name>) {
+        let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
+        let read = async {
+            let mut log = self.client.logs(name, index, &request).await.ok()?;
+            while let Some(piece) = log.next().await.ok()? {
+                piece.lines.iter().for_each(|line| {
+                    (self.notify)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
+                });
+            }
+            Some(())
+        };
+        // Best effort: logs do not affect the rollout's result.
+        let _ = tokio::time::timeout(Duration::from_secs(5), read).await;
     }
 }
 

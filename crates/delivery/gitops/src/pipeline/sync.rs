@@ -144,7 +144,8 @@ impl SyncRun<'_> {
         let config = self.source;
         let mut checkout = Checkout::new(&remote.git, &commit, &remote.fetcher, pipeline.notify)?;
         let variables = &config.variables;
-        let source = Commit { stack: self.stack, branch: &config.branch, directory: &config.directory, variables };
+        let source =
+            Commit { stack: self.stack, branch: &config.branch, directory: &config.directory, variables, pull: false };
         let mut spec = pipeline.build(&source, &mut checkout, false)?;
         let stack = self.stack.cloned().map(Stack::new);
         let stack = stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });

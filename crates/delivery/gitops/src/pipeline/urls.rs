@@ -1,16 +1,18 @@
-//! Checks the URLs of a deployed stack. A failed check is only a warning: a rollback would fix neither DNS nor a CA.
+//! Checks the URLs of a stack. A release fails if its application does not serve them. Other problems are only warnings: a rollback would
+//! fix neither DNS, nor a CA, nor the gateway.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use icefield_api::{CertificateState, NodeState, NodeStatus, RouteList, RouteStatus};
 use icefield_client::{Client, ClientError};
 use icefield_pki::{certificate_expiry, unverified_config};
-use icefield_spec::{Name, StackName};
+use icefield_spec::{Name, RouteAction, ServiceName, Spec, StackName};
 use reqwest::Url;
+use reqwest::header::{LOCATION, SET_COOKIE};
 use reqwest::redirect::Policy;
 use reqwest::tls::TlsInfo;
 use tokio::net::lookup_host;
@@ -22,6 +24,11 @@ const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(90);
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time that a gateway gets to load a route, its endpoints and its certificate.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that an application gets to stop responding with 500, as many do until their database is up.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that it gets to respond at all. Its own proxy may be waiting for a backend that migrates its data.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CHECKED_ROUTES: usize = 20;
@@ -42,8 +49,36 @@ enum UrlProblem {
     NoResponse(IpAddr),
     #[error("it responds with {0}")]
     ServerError(http::StatusCode),
+    #[error("it does not respond within {} s", GATEWAY_TIMEOUT.as_secs())]
+    Hangs,
+    #[error(
+        "it redirects to itself; the gateway terminates TLS, so the application must trust X-Forwarded-Proto, or not redirect to HTTPS"
+    )]
+    RedirectLoop,
     #[error("its host name does not resolve; add a DNS record for the gateway's address")]
     Unresolved,
+}
+
+impl UrlProblem {
+    /// Returns the time that an application gets to overcome the problem; `None` if it is not the application's fault.
+    const fn patience(&self) -> Option<Duration> {
+        match self {
+            Self::RedirectLoop => Some(GATEWAY_TIMEOUT),
+            Self::ServerError(http::StatusCode::INTERNAL_SERVER_ERROR) => Some(ERROR_TIMEOUT),
+            Self::ServerError(_) | Self::Hangs => Some(START_TIMEOUT),
+            _ => None,
+        }
+    }
+}
+
+/// The result of checking the URLs of a stack.
+#[derive(Default)]
+pub(super) struct UrlReport {
+    pub(super) routes: Vec<RouteStatus>,
+    /// A line for each URL.
+    pub(super) lines: Vec<String>,
+    /// The services that do not serve a URL, each with the reason.
+    pub(super) failures: Vec<(ServiceName, String)>,
 }
 
 /// Returns the routes that a stack declares.
@@ -67,27 +102,108 @@ pub fn describe_route(route: &RouteStatus) -> String {
 }
 
 impl Pipeline<'_> {
-    /// Prints each URL of a stack once it works, or the reason why it does not. Returns the routes.
-    pub(super) async fn report_urls(
+    /// Requests each URL of the stack with the workloads `spec`. Only if `is_new` does it wait for the application, and report failures.
+    pub(super) async fn check_urls(
         &self,
-        stack: &StackName,
+        (stack, spec): (&StackName, &Spec),
         nodes: &[NodeStatus],
-    ) -> Result<Vec<RouteStatus>, ClientError> {
+        is_new: bool,
+    ) -> Result<UrlReport, ClientError> {
         let RouteList { routes, gateway_nodes, .. } = self.wait_for_certificates(stack).await?;
-        let lines = routes.iter().take(MAX_CHECKED_ROUTES).map(|route| {
-            let placed = route.gateway.as_ref().and_then(|gateway| gateway_nodes.get(gateway));
-            check_route(route, placed.map(|placed| live_addresses(placed, nodes)))
+        let checks = routes.iter().take(MAX_CHECKED_ROUTES).map(async |route| {
+            // The nodes of an Envoy are unknown.
+            let placed = route.gateway.as_ref().and_then(|gateway| gateway_nodes.get(gateway))?;
+            let url = Url::parse(route.url.as_ref()?).ok().filter(|url| url.domain().is_some())?;
+            // A page with status 503 may announce maintenance.
+            let mut declared =
+                spec.services.get(&route.service).into_iter().flat_map(|service| service.routes.iter().flatten());
+            let must_serve =
+                is_new && !declared.any(|own| own.path == route.path && matches!(own.to, RouteAction::Page(_)));
+            let problem = self.check_url(route, &url, &live_addresses(placed, nodes), must_serve).await.err()?;
+            Some((must_serve && problem.patience().is_some(), url, problem))
         });
-        let mut printed = BTreeSet::new();
-        for line in join_all(lines).await {
-            if printed.insert(line.clone()) {
-                (self.notify)(&line);
+        let mut report = UrlReport::default();
+        for (route, outcome) in routes.iter().zip(join_all(checks).await) {
+            let service = &route.service;
+            let line = match outcome {
+                Some((true, url, problem)) => {
+                    report.failures.push((service.clone(), format!("{service}: {url} does not work: {problem}")));
+                    continue;
+                }
+                Some((_, url, problem)) if certificate_problem(route).is_none() => {
+                    format!("! {service}: {url} does not work yet: {problem}")
+                }
+                _ => describe_route(route),
+            };
+            if !report.lines.contains(&line) {
+                report.lines.push(line);
             }
         }
         if routes.len() > MAX_CHECKED_ROUTES {
-            (self.notify)(&format!("  and {} more routes, which `status` lists", routes.len() - MAX_CHECKED_ROUTES));
+            report.lines.push(format!("  and {} more routes, which `status` lists", routes.len() - MAX_CHECKED_ROUTES));
         }
-        Ok(routes)
+        Ok(UrlReport { routes, ..report })
+    }
+
+    async fn check_url(
+        &self,
+        route: &RouteStatus,
+        url: &Url,
+        gateways: &[String],
+        must_serve: bool,
+    ) -> Result<(), UrlProblem> {
+        let mut addresses = Vec::new();
+        for gateway in gateways {
+            addresses.extend(resolve(gateway).await);
+        }
+        if addresses.is_empty() {
+            return Err(UrlProblem::GatewayDown);
+        }
+        let host = url.host_str().unwrap_or_default();
+        // Browsers and curl resolve these names by themselves.
+        let is_local = host.rsplit('.').next() == Some("localhost");
+        if is_local && addresses.iter().any(IpAddr::is_loopback) {
+            addresses.push(Ipv4Addr::LOCALHOST.into());
+        }
+        let results =
+            join_all(addresses.into_iter().map(|address| self.wait_for_url(route, url, address, must_serve))).await;
+        // An application that serves through one gateway is not to blame for another.
+        let serves = results.iter().any(Result::is_ok);
+        let problems =
+            results.into_iter().filter_map(Result::err).filter(|problem| !serves || problem.patience().is_none());
+        problems.max_by_key(UrlProblem::patience).map_or(Ok(()), Err)?;
+        if !is_local && resolve(host).await.is_none() {
+            return Err(UrlProblem::Unresolved);
+        }
+        Ok(())
+    }
+
+    async fn wait_for_url(
+        &self,
+        route: &RouteStatus,
+        url: &Url,
+        address: IpAddr,
+        must_serve: bool,
+    ) -> Result<(), UrlProblem> {
+        let start = Instant::now();
+        let mut is_announced = false;
+        loop {
+            let problem = match get(url, address).await {
+                Ok(response) => check_response(route, url, &response).err(),
+                Err(error) if error.is_timeout() && !error.is_connect() => Some(UrlProblem::Hangs),
+                // Without a certificate, the gateway may refuse the handshake.
+                Err(_) if let Some(problem) = certificate_problem(route) => return Err(problem),
+                Err(_) => Some(UrlProblem::NoResponse(address)),
+            };
+            let Some(problem) = problem else { return Ok(()) };
+            if start.elapsed() > problem.patience().filter(|_| must_serve).unwrap_or(GATEWAY_TIMEOUT) {
+                return Err(problem);
+            }
+            if start.elapsed() > MAX_RETRY_DELAY && !std::mem::replace(&mut is_announced, true) {
+                (self.notify)(&format!("… waiting for {url}: {problem}"));
+            }
+            sleep((start.elapsed() / 10).clamp(RETRY_DELAY, MAX_RETRY_DELAY)).await;
+        }
     }
 
     /// Returns the routes of a stack when no certificate is pending, or after [`CERTIFICATE_TIMEOUT`].
@@ -125,62 +241,12 @@ fn live_addresses(placed: &[Name], nodes: &[NodeStatus]) -> Vec<String> {
     live.filter_map(|node| node.address.clone()).take(MAX_CHECKED_GATEWAY_REPLICAS).collect()
 }
 
-/// Like [`describe_route`], after requesting the URL at each address in `gateways`. Those of an Envoy are unknown.
-async fn check_route(route: &RouteStatus, gateways: Option<Vec<String>>) -> String {
-    if certificate_problem(route).is_none()
-        && let Some(gateways) = gateways
-        && let Some(url) = route.url.as_ref().and_then(|url| Url::parse(url).ok())
-        && url.domain().is_some()
-        && let Err(problem) = check_url(route, &url, &gateways).await
-    {
-        return format!("! {}: {url} does not work yet: {problem}", route.service);
-    }
-    describe_route(route)
-}
-
-async fn check_url(route: &RouteStatus, url: &Url, gateways: &[String]) -> Result<(), UrlProblem> {
-    let mut addresses = Vec::new();
-    for gateway in gateways {
-        addresses.extend(resolve(gateway).await);
-    }
-    if addresses.is_empty() {
-        return Err(UrlProblem::GatewayDown);
-    }
-    let host = url.host_str().unwrap_or_default();
-    // Browsers and curl resolve these names by themselves.
-    let is_local = host.rsplit('.').next() == Some("localhost");
-    if is_local && addresses.iter().any(IpAddr::is_loopback) {
-        addresses.push(Ipv4Addr::LOCALHOST.into());
-    }
-    try_join_all(addresses.into_iter().map(|address| wait_for_gateway(route, url, address))).await?;
-    if !is_local && resolve(host).await.is_none() {
-        return Err(UrlProblem::Unresolved);
-    }
-    Ok(())
-}
-
 async fn resolve(host: &str) -> Option<IpAddr> {
     Some(timeout(DNS_TIMEOUT, lookup_host((host, 0))).await.ok()?.ok()?.next()?.ip())
 }
 
-async fn wait_for_gateway(route: &RouteStatus, url: &Url, address: IpAddr) -> Result<(), UrlProblem> {
-    let start = Instant::now();
-    loop {
-        let result = match head(url, address).await {
-            Ok(response) => check_response(route, &response),
-            Err(_) => Err(UrlProblem::NoResponse(address)),
-        };
-        // The gateway never responds with 500 itself, so waiting for it would not help.
-        let is_final = matches!(result, Ok(()) | Err(UrlProblem::ServerError(http::StatusCode::INTERNAL_SERVER_ERROR)));
-        if is_final || start.elapsed() > GATEWAY_TIMEOUT {
-            return result;
-        }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
 /// Requests `url` from the gateway at `address`. A tenant controls the URL's DNS records and redirects, so neither is followed.
-async fn head(url: &Url, address: IpAddr) -> reqwest::Result<reqwest::Response> {
+async fn get(url: &Url, address: IpAddr) -> reqwest::Result<reqwest::Response> {
     let client = reqwest::Client::builder()
         .resolve(url.host_str().unwrap_or_default(), SocketAddr::new(address, 0))
         .redirect(Policy::none())
@@ -188,12 +254,13 @@ async fn head(url: &Url, address: IpAddr) -> reqwest::Result<reqwest::Response> 
         // This machine need not trust the CA that the site's clients do.
         .tls_backend_preconfigured(unverified_config())
         .tls_info(true)
+        .connect_timeout(GATEWAY_TIMEOUT / 3)
         .timeout(GATEWAY_TIMEOUT)
         .build()?;
-    client.head(url.clone()).send().await
+    client.get(url.clone()).send().await
 }
 
-fn check_response(route: &RouteStatus, response: &reqwest::Response) -> Result<(), UrlProblem> {
+fn check_response(route: &RouteStatus, url: &Url, response: &reqwest::Response) -> Result<(), UrlProblem> {
     let proxy_status = response.headers().get("proxy-status").and_then(|value| value.to_str().ok());
     if proxy_status.is_some_and(|value| value.contains("error=destination_not_found")) {
         return Err(UrlProblem::NotLoaded("route"));
@@ -203,9 +270,16 @@ fn check_response(route: &RouteStatus, response: &reqwest::Response) -> Result<(
     if expected.is_some() && served.and_then(certificate_expiry) != expected {
         return Err(UrlProblem::NotLoaded("certificate"));
     }
-    // Some servers do not implement HEAD.
-    if response.status().is_server_error() && response.status() != http::StatusCode::NOT_IMPLEMENTED {
+    if response.status().is_server_error() {
         return Err(UrlProblem::ServerError(response.status()));
+    }
+    let location = response.headers().get(LOCATION).and_then(|value| url.join(value.to_str().ok()?).ok());
+    // With a new cookie, the next request is another one.
+    if response.status().is_redirection()
+        && location.as_ref() == Some(url)
+        && !response.headers().contains_key(SET_COOKIE)
+    {
+        return Err(UrlProblem::RedirectLoop);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
-use icefield_build::{BuildListener, BuildOptions, Scope, packages};
+use icefield_build::{BuildListener, BuildOptions, ImagePins, Scope, packages};
 use icefield_cluster::state::packages_of;
 use icefield_command::environment::{own_binary, path_in_repository};
 use icefield_command::{CommandError, ROOT_FILE};
@@ -41,7 +41,12 @@ pub(super) enum BuildStep {
     /// Evaluates the config file, and packs its files if that is all it needs. It has no network.
     Evaluate(EvaluationInput),
     /// Downloads and builds what an evaluated spec needs.
-    Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)>, systems: BTreeMap<Name, String> },
+    Build {
+        spec: Box<Spec>,
+        logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+        systems: BTreeMap<Name, String>,
+        pins: ImagePins,
+    },
 }
 
 /// The arguments of [`BuildStep::Evaluate`].
@@ -108,9 +113,10 @@ pub fn run_build(
             }
             spec
         }
-        BuildStep::Build { spec, logins, systems } => {
+        BuildStep::Build { spec, logins, systems, pins } => {
             configure_podman()?;
             build.logins = logins;
+            build.pins = pins;
             build.systems = systems;
             build.reserved = policy.reserved;
             *spec
@@ -172,7 +178,7 @@ fn evaluate(
     // The namespace of a new branch does not exist yet, and will inherit the team's quota.
     let namespaces = &team.applied.namespaces;
     let quota = namespaces.get(&team.namespace).or_else(|| namespaces.get(team.stack.team()));
-    let proposal = propose(&team.stack.repository, &evaluator.project(directory), &mut variables, exposure, quota)
+    let proposal = propose(&team.stack, &evaluator.project(directory), &mut variables, exposure, quota)
         .map_err(|error| CommandError::from_lines(&error))?;
     let text = match proposal {
         Proposal::Flake => {
@@ -189,6 +195,10 @@ fn evaluate(
                 team.applied.services.get(&ServiceName::new(Some(namespace), &name)).map(|service| &service.unit);
             let machine = FlakeMachine { namespace, name: &name, configuration: branch.as_str(), policy, applied };
             machine.starlark(&evaluator.project(directory))?
+        }
+        Proposal::Compose { found, starlark, notes } => {
+            listener.note(format!("found {found}\n{}", notes.warnings()).trim_end());
+            starlark
         }
         Proposal::Application { found, starlark, warnings } => {
             listener.note(&format!(

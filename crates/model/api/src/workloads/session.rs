@@ -49,6 +49,9 @@ pub enum SessionRequest {
         /// True to overwrite non-empty volumes, deleting their files.
         #[serde(default)]
         replace: bool,
+        /// The key of the only volume to replace. The archive then has its content, instead of a directory for each volume.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        into: Option<icefield_spec::Name>,
         /// True to ignore the disruption budget.
         #[serde(default)]
         force: bool,

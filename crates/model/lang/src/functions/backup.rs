@@ -3,7 +3,7 @@ use icefield_spec::{BackupPolicy, Dump, DumpFormat, Retention, Schedule};
 use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
-use crate::component::Component;
+use crate::component::{BackupSetting, Component};
 use crate::docs::{FunctionDoc, optional, positional};
 use crate::report::Report;
 
@@ -132,8 +132,8 @@ pub(crate) static DUMP: Function = Function {
 };
 
 /// Reads the argument `backup`. Returns `None` if it is absent, false or invalid.
-pub(super) fn policy(call: &mut Call<'_, '_>) -> Option<Box<BackupPolicy>> {
-    call.field_or("backup", None, |arg| match arg.value().unpack_bool() {
+pub(super) fn policy(call: &mut Call<'_, '_>) -> Option<BackupSetting> {
+    call.field("backup", |arg| match arg.value().unpack_bool() {
         Some(is_on) => Some(is_on.then(Box::default)),
         None => arg.component("True, False or a call to backup()", |component| match component {
             Component::Backup(policy) => Some(Some(policy)),

@@ -28,7 +28,7 @@ pub(crate) static CLUSTER: Function = Function {
     call: |call| {
         let name = call.field("name", |arg| arg.name());
         let lease = call.field("lease", lease);
-        let backup = super::backup::policy(call);
+        let backup = super::backup::policy(call).flatten();
         call.session.declarations.borrow_mut().set_cluster(call, name, lease, backup);
         Outcome::Nothing
     },

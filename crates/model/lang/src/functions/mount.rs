@@ -5,6 +5,7 @@ use super::{Function, Outcome};
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 use crate::loader::resolve_directory;
+use crate::report::Report;
 
 const READ_ONLY: ParameterDoc = optional("read_only", "True", "False", "Mount it read-only.");
 
@@ -54,6 +55,7 @@ pub(crate) static BIND: Function = Function {
                 "False",
                 "Use the project's version of a file that a container has changed too, instead of failing the rollout.",
             ),
+            super::volume::BACKUP,
         ],
         example: "mounts = {\"/srv/uploads\": bind(\"uploads\")}",
     },
@@ -67,6 +69,13 @@ pub(crate) static BIND: Function = Function {
         let exclude = call.field_or("exclude", Vec::new(), |arg| arg.items(|item| item.text()));
         let overwrite = call.field_or("overwrite", false, |arg| arg.flag());
         let bind = call.if_valid(path).map(|path| BindMount { path, read_only, exclude, overwrite, upload: None });
+        if let Some((bind, backup)) = bind.as_ref().zip(super::backup::policy(call)) {
+            let earlier = call.session.declarations.borrow_mut().bind_backups.insert(bind.volume_key(), backup.clone());
+            if read_only || earlier.is_some_and(|earlier| earlier != backup) {
+                let message = "only a writable bind has backups, and they are the same for all binds of its path";
+                call.session.report(Report::new(call.location(call.step("backup")), message));
+            }
+        }
         Outcome::component(bind.map(|bind| Component::Mount(ContainerMount::Bind(bind))))
     },
 };

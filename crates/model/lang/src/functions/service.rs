@@ -1,4 +1,4 @@
-use icefield_spec::{Autoscale, Health, Service, Unit, Update};
+use icefield_spec::{Autoscale, Health, Name, Route, Service, Unit, Update};
 
 use super::route::service_route;
 use super::rule::rules;
@@ -50,6 +50,12 @@ pub(crate) static SERVICE: Function = Function {
                 "[route(\"/*\"), route(\"shop.example.com\")]",
                 "None",
                 "HTTP routes on the shared gateway. If a team's stack declares none, its service web gets route(\"/*\"); [] prevents that.",
+            ),
+            optional(
+                "backup",
+                "False",
+                "True",
+                "False to leave its volumes out of the cluster's backups, including those of its image, unless they declare a backup.",
             ),
             network::ALIASES,
             network::HEADLESS,
@@ -158,6 +164,11 @@ pub(crate) static SERVICE: Function = Function {
         if autoscale.as_ref().is_some_and(|auto| auto.idle.is_some()) && unit.health.is_none() {
             unit.health = wake_check(&unit);
         }
+        let routes = call.field("routes", |arg| arg.items(|item| service_route(item, name.as_ref()?)));
+        if unit.health.is_none() {
+            unit.route_check =
+                name.as_ref().zip(routes.as_deref()).and_then(|(name, routes)| route_check(name, &unit, routes));
+        }
         let service = Service {
             autoscale,
             daemon,
@@ -167,11 +178,12 @@ pub(crate) static SERVICE: Function = Function {
             update,
             after: steering::dependencies(call),
             backups,
+            skips_backups: !call.field_or("backup", true, |arg| arg.flag()),
             named_volume: named_volume(call, named),
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),
             deadline_from: call.field("deadline_from", |arg| arg.service_name()),
-            routes: call.field("routes", |arg| arg.items(|item| service_route(item, name.as_ref()?))),
+            routes,
             dns: network::service_dns(call),
             ..Service::new(replicas, unit)
         };
@@ -179,6 +191,13 @@ pub(crate) static SERVICE: Function = Function {
         Outcome::Nothing
     },
 };
+
+/// Returns a check of the first port of the service `name` that one of its `routes` leads to.
+fn route_check(name: &Name, unit: &Unit, routes: &[Route]) -> Option<Health> {
+    let mut own = routes.iter().flat_map(Route::backends).filter(|backend| backend.service.name() == name.as_str());
+    let port = own.find_map(|backend| backend.port_name(&unit.ports))?;
+    Some(Health::new(icefield_spec::Probe::Tcp { port: port.clone() }))
+}
 
 /// Reads the number of replicas. Reports a number that is given for a daemon, which has none.
 fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Autosize, Bytes, Cpu, Health, MemoryLimit, Name, NixosContainer, Port, ProcessSettings, RestartPolicy, Run, Stop,
-    SystemUser, Unit,
+    Autosize, BindMount, Bytes, Cpu, Health, MemoryLimit, Name, NixosContainer, Port, ProcessSettings, RestartPolicy,
+    Run, Stop, SystemUser, Unit,
 };
 
 use super::auto;
@@ -107,7 +107,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
     };
     let (cpu, memory, autosize) = size(call, memory);
     let (texts, secret_env) = call.field_or("env", SecretEntries::default(), env_entries);
-    let Volumes { mut volumes, settings } = call.field_or("volumes", Volumes::default(), volumes);
+    let Volumes { mut volumes, mut settings } = call.field_or("volumes", Volumes::default(), volumes);
     if matches!(&run, Run::Nixos(system) if !system.ephemeral)
         || matches!(&run, Run::Microvm(machine) if machine.persistent)
     {
@@ -137,6 +137,11 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
         stop_grace: call.field_or("stop_grace", stop_grace, |arg| arg.millis()),
         ..Unit::new(run, cpu, memory)
     };
+    for key in unit.binds().filter(|bind| !bind.read_only).map(BindMount::volume_key) {
+        if let Some(backup) = call.session.declarations.borrow().bind_backups.get(&key) {
+            settings.backups.insert(key, backup.as_deref().cloned());
+        }
+    }
     (unit, settings)
 }
 

@@ -6,8 +6,16 @@ use super::{Function, Outcome};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::component::{Component, DeclaredVolume};
-use crate::docs::{FunctionDoc, optional, positional, required};
+use crate::docs::{FunctionDoc, ParameterDoc, optional, positional, required};
 use crate::report::Report;
+
+pub(super) const BACKUP: ParameterDoc = optional(
+    "backup",
+    "True",
+    "None",
+    "True for daily backups, a backup() with a schedule, retention and target, or False. By default, there are daily backups once the \
+     cluster has a target.",
+);
 
 pub(crate) static VOLUME: Function = Function {
     doc: FunctionDoc {
@@ -33,12 +41,7 @@ pub(crate) static VOLUME: Function = Function {
                 "None",
                 "All replicas and jobs of the namespace that give this name use one volume, and run on its node.",
             ),
-            optional(
-                "backup",
-                "True",
-                "False",
-                "True for daily backups, or a backup() with a schedule, retention and target.",
-            ),
+            BACKUP,
         ],
         example: "volumes = {\"data\": volume(size = \"10GiB\")}",
     },
@@ -155,7 +158,7 @@ pub(super) struct Volumes {
 #[derive(Default)]
 pub(super) struct VolumeSettings {
     pub(super) named: Vec<NamedVolume>,
-    pub(super) backups: BTreeMap<Name, BackupPolicy>,
+    pub(super) backups: BTreeMap<Name, Option<BackupPolicy>>,
 }
 
 /// Reads the argument `volumes`.
@@ -167,7 +170,7 @@ pub(super) fn volumes(arg: &Arg<'_, '_>) -> Option<Volumes> {
     let mut read = Volumes::default();
     for (_, (key, DeclaredVolume { volume, name, backup })) in entries {
         read.settings.named.extend(name.map(|name| NamedVolume { volume: key.clone(), name }));
-        read.settings.backups.extend(backup.map(|policy| (key.clone(), *policy)));
+        read.settings.backups.extend(backup.map(|policy| (key.clone(), policy.map(|policy| *policy))));
         read.volumes.insert(key, volume);
     }
     Some(read)

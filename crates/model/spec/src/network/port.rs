@@ -40,6 +40,67 @@ pub enum Protocols {
     Udp,
 }
 
+/// The protocol that a TCP port number suggests. The most likely to serve a website sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PortKind {
+    /// Port 80.
+    Standard,
+    /// A usual port of web servers.
+    Web,
+    /// A number that says nothing.
+    Unknown,
+    /// The port of TLS, a debugger, a data store or another protocol.
+    Other,
+}
+
+impl PortKind {
+    /// Classifies a port by IANA's registry and the defaults of popular servers.
+    pub const fn of(number: u16) -> Self {
+        match number {
+            80 => Self::Standard,
+            3000 | 5601 | 8000 | 8080 => Self::Web,
+            0..80
+            | 110
+            | 143
+            | 389
+            | 443
+            | 445
+            | 465
+            | 587
+            | 636
+            | 993
+            | 995
+            | 1025
+            | 1433
+            | 1521
+            | 1883
+            | 2222
+            | 2375
+            | 2379
+            | 3306
+            | 4222
+            | 5005
+            | 5044
+            | 5432
+            | 5672
+            | 6379
+            | 8443
+            | 9042
+            | 9092
+            | 9200
+            | 9229
+            | 9230
+            | 9300
+            | 9443
+            | 9600
+            | 11211
+            | 25565
+            | 27017 => Self::Other,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 impl Port {
     /// Returns the declared port number, or `None` for a dynamic port.
     pub const fn number(self) -> Option<u16> {

@@ -1,3 +1,5 @@
+use std::path::PathBuf;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +70,37 @@ pub struct BindMount {
     pub upload: Option<BindUpload>,
 }
 
+impl BindMount {
+    /// Returns the key of the volume that a writable bind gets on a cluster.
+    pub fn volume_key(&self) -> Name {
+        crate::volume_key(BindUpload::VOLUME_PREFIX, &self.path)
+    }
+}
+
+impl crate::Unit {
+    /// Iterates over the binds of all containers.
+    pub fn binds(&self) -> impl Iterator<Item = &BindMount> {
+        self.run.containers().flat_map(|container| container.mounts.values()).filter_map(|mount| match mount {
+            ContainerMount::Bind(bind) => Some(bind),
+            _ => None,
+        })
+    }
+
+    /// Iterates over the mounts of the volume `key`: each path in a container, with the part of the volume that is mounted there.
+    pub fn mounts_of<'a>(&'a self, key: &'a Name) -> impl Iterator<Item = (&'a str, PathBuf)> {
+        self.run.containers().flat_map(|container| &container.mounts).filter_map(move |(target, mount)| {
+            let (volume, root, subpath) = match mount {
+                ContainerMount::Volume(mount) => (&mount.volume, "", &mount.subpath),
+                ContainerMount::Bind(BindMount { upload: Some(upload), .. }) => {
+                    (upload.volume.as_ref()?, BindUpload::FILES_DIR, &upload.subpath)
+                }
+                _ => return None,
+            };
+            (volume == key).then(|| (target.as_str(), [root].into_iter().chain(subpath.as_deref()).collect()))
+        })
+    }
+}
+
 /// The files of a [`BindMount`] on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -105,6 +138,8 @@ impl ContainerMount {
 }
 
 impl BindUpload {
+    /// The directory within the volume of a writable bind that containers see.
+    pub const FILES_DIR: &str = "files";
     /// The prefix of the keys and names of the volumes that `icefield build` adds for binds.
     pub const VOLUME_PREFIX: &str = "bind-";
 }

@@ -17,7 +17,7 @@ impl Spec {
     /// This is not part of [`Self::validate`]: `icefield dev` runs such a file, and tenants do not see the cluster's target.
     pub fn backups_without_target(&self, applied: Option<&Self>) -> Problems {
         let lacks_target = |spec: &Self, name: &ServiceName, key: &Name| {
-            let policy = spec.backups_of(name).and_then(|backups| backups.get(key));
+            let policy = spec.declared_backup(name, key);
             policy.is_some_and(|policy| matches!(spec.backup_target(policy), BackupTarget::Node { .. }))
                 && spec.node_count() == 1
         };
@@ -54,7 +54,9 @@ impl Check<'_> {
     }
 
     /// Checks the backup policies of a service or job.
-    pub(super) fn backups(&mut self, name: &ServiceName, unit: &Unit, backups: &BTreeMap<Name, BackupPolicy>) {
+    pub(super) fn backups(&mut self, name: &ServiceName, unit: &Unit, backups: &BTreeMap<Name, Option<BackupPolicy>>) {
+        let backups: BTreeMap<&Name, &BackupPolicy> =
+            backups.iter().filter_map(|(key, policy)| Some((key, policy.as_ref()?))).collect();
         let service = self.spec.services.get(name);
         if let Some(key) = backups.keys().nth(BackupPolicy::MAX_VOLUMES) {
             let at = volume_path(self.spec, name, key);
@@ -63,11 +65,14 @@ impl Check<'_> {
         }
         for (key, policy) in backups {
             let at = &volume_path(self.spec, name, key);
-            let Some(volume) = unit.volumes.get(key).filter(|volume| volume.source.is_host()) else {
+            // The volume of a bind is added by the build.
+            let is_bind = unit.binds().any(|bind| !bind.read_only && bind.volume_key() == *key);
+            let volume = unit.volumes.get(key).filter(|volume| volume.source.is_host());
+            if volume.is_none() && !is_bind {
                 self.report(at, format!("{key} is not a local volume(), so it cannot be backed up")).help =
                     Some("back up nfs() and rbd() volumes on their storage servers".into());
                 continue;
-            };
+            }
             if service.is_some_and(|service| service.daemon) {
                 self.report(at, "the volumes of a daemon cannot be backed up").help =
                     Some("keep data that must outlive its node in a service with replicas".into());
@@ -77,7 +82,7 @@ impl Check<'_> {
                 if service.is_none() {
                     self.report(at, "a job's volume cannot have a dump").help =
                         Some("remove it: the files are backed up between runs".into());
-                } else if volume.shared.is_some() {
+                } else if volume.is_none_or(|volume| volume.shared.is_some()) {
                     self.report(at, "a shared volume cannot have a dump").help =
                         Some("remove it: the files are backed up once for all users".into());
                 }
@@ -96,7 +101,7 @@ impl Check<'_> {
         let spec = self.spec;
         let mut first_users = BTreeMap::new();
         for (name, unit) in spec.units() {
-            for (key, policy) in spec.backups_of(name).into_iter().flatten() {
+            for (key, policy) in unit.volumes.keys().filter_map(|key| Some((key, spec.declared_backup(name, key)?))) {
                 let Some(shared) = unit.volumes.get(key).and_then(|volume| volume.shared.as_ref()) else { continue };
                 let (first, first_key, first_policy) =
                     *first_users.entry((name.namespace(), shared)).or_insert((name, key, policy));

@@ -104,7 +104,7 @@ impl<'a> Check<'a> {
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(|name| name.as_str()));
             self.unknown_port(format!("{path}.public"), port).help = help;
         }
-        if let Some(health) = &unit.health {
+        for health in unit.health.iter().chain(&unit.route_check) {
             self.health(&format!("{path}.health"), unit, health);
         }
         if let Some(active) = &unit.active {

@@ -1,11 +1,12 @@
 //! Backup policies of volumes and of the control plane.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupTarget, Name, Schedule, ServiceName, Spec};
+use crate::{BackupTarget, Name, Schedule, ServiceName, Spec, Unit};
 
 /// The schedule, retention and target of backups. It is not part of a unit, so changing it restarts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -115,18 +116,62 @@ pub enum DumpFormat {
 }
 
 impl Spec {
-    /// Returns the backup policies that a service or job declares, by the key of their volume.
-    pub fn backups_of(&self, name: &ServiceName) -> Option<&BTreeMap<Name, BackupPolicy>> {
-        let of_service = self.services.get(name).map(|service| &service.backups);
-        of_service.or_else(|| self.jobs.get(name).map(|job| &job.backups))
+    fn backup_settings(&self, name: &ServiceName) -> Option<(&Unit, &BTreeMap<Name, Option<BackupPolicy>>)> {
+        let of_service = self.services.get(name).map(|service| (&service.unit, &service.backups));
+        of_service.or_else(|| self.jobs.get(name).map(|job| (&job.unit, &job.backups)))
     }
 
-    /// Iterates over the backup policies of all volumes, each with its service or job and the volume's key. A shared volume is listed
+    /// Returns the backup policy that a service or job declares for its volume `key`.
+    pub fn declared_backup(&self, name: &ServiceName, key: &Name) -> Option<&BackupPolicy> {
+        self.backup_settings(name)?.1.get(key)?.as_ref()
+    }
+
+    /// Returns the policy for the volumes of `name` that declare nothing: daily backups, once the cluster has a target.
+    fn default_backup(&self, name: &ServiceName) -> Option<&'static BackupPolicy> {
+        static DEFAULT: LazyLock<BackupPolicy> = LazyLock::new(BackupPolicy::default);
+        let is_skipped = self.services.get(name).is_some_and(|service| service.skips_backups || service.daemon);
+        (self.cluster_backup_target().is_some() && !is_skipped).then(|| &*DEFAULT)
+    }
+
+    /// Returns the policies that apply to the volumes of a service or job that are not shared, by key. Declared ones come first, and
+    /// there are at most [`BackupPolicy::MAX_VOLUMES`].
+    pub fn own_backups(&self, name: &ServiceName) -> Vec<(&Name, &BackupPolicy)> {
+        let Some((unit, settings)) = self.backup_settings(name) else { return Vec::new() };
+        let declared = unit.own_volumes().filter_map(|key| Some((key, settings.get(key)?.as_ref()?)));
+        let others = unit.own_volumes().filter(|key| !settings.contains_key(*key));
+        let defaults = others.filter_map(|key| Some((key, self.default_backup(name)?)));
+        declared.chain(defaults).take(BackupPolicy::MAX_VOLUMES).collect()
+    }
+
+    /// Returns the policies that apply to shared volumes, each with one of its users and the volume's name. A declared policy wins over
+    /// a user that opts out, and that wins over the default.
+    pub fn shared_backups(&self) -> Vec<(&ServiceName, &Name, &BackupPolicy)> {
+        let mut chosen = BTreeMap::new();
+        for (user, unit) in self.units() {
+            for (key, name) in unit.volumes.iter().filter_map(|(key, volume)| Some((key, volume.shared.as_ref()?))) {
+                let is_off = self.backup_settings(user).is_some_and(|(_, settings)| settings.contains_key(key));
+                let own = match (self.declared_backup(user, key), self.default_backup(user).filter(|_| !is_off)) {
+                    (Some(policy), _) => (0, user, Some(policy)),
+                    (None, None) => (1, user, None),
+                    (None, default) => (2, user, default),
+                };
+                let first = chosen.entry((user.namespace(), name)).or_insert(own);
+                if own.0 < first.0 {
+                    *first = own;
+                }
+            }
+        }
+        chosen.into_iter().filter_map(|((_, name), (_, user, policy))| Some((user, name, policy?))).collect()
+    }
+
+    /// Iterates over the declared backup policies of all volumes, each with its service or job and the volume's key. A shared volume is listed
     /// for each user that declares its policy.
     pub fn volume_backups(&self) -> impl Iterator<Item = (&ServiceName, &Name, &BackupPolicy)> {
         let services = self.services.iter().map(|(name, service)| (name, &service.backups));
         let jobs = self.jobs.iter().map(|(name, job)| (name, &job.backups));
-        services.chain(jobs).flat_map(|(name, backups)| backups.iter().map(move |(key, policy)| (name, key, policy)))
+        services.chain(jobs).flat_map(|(name, backups)| {
+            backups.iter().filter_map(move |(key, policy)| Some((name, key, policy.as_ref()?)))
+        })
     }
 
     /// Iterates over the secrets that backup targets name, each with the service or job whose namespace it is in. That is `None` for the

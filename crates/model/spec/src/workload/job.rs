@@ -38,9 +38,9 @@ pub struct Job {
     /// The secrets of its unit that get a random value at an apply, unless they have one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub generated_secrets: BTreeSet<Name>,
-    /// The backup policies, by the key of their volume.
+    /// The backup policies, by the key of their volume; `null` turns its backups off.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub backups: BTreeMap<Name, BackupPolicy>,
+    pub backups: BTreeMap<Name, Option<BackupPolicy>>,
 }
 
 impl Job {

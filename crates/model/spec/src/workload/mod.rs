@@ -18,3 +18,4 @@ pub(crate) mod unit;
 pub(crate) mod update;
 pub(crate) mod variables;
 pub(crate) mod volume;
+pub(crate) mod volume_key;

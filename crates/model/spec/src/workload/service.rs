@@ -43,9 +43,12 @@ pub struct Service {
     /// The secrets of its unit that get a random value at an apply, unless they have one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub generated_secrets: BTreeSet<Name>,
-    /// The backup policies, by the key of their volume.
+    /// The backup policies, by the key of their volume; `null` turns its backups off.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub backups: BTreeMap<Name, BackupPolicy>,
+    pub backups: BTreeMap<Name, Option<BackupPolicy>>,
+    /// True if the volumes that are not in `backups` get no backups, even if the cluster has a target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_backups: bool,
     /// A stable name for the local volumes. Whichever service declares it gets the data, so services can be renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named_volume: Option<NamedVolume>,
@@ -96,6 +99,7 @@ impl Service {
             after: Vec::new(),
             generated_secrets: BTreeSet::new(),
             backups: BTreeMap::new(),
+            skips_backups: false,
             named_volume: None,
             metrics: None,
             deadline: None,

@@ -71,6 +71,9 @@ pub struct Unit {
     /// as its process runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    /// The check of a port that has a route. It is the readiness check unless `health` or the image has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route_check: Option<Health>,
     /// The liveness check: a replica that fails it is restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub liveness: Option<Health>,
@@ -135,6 +138,7 @@ impl Unit {
             uses: Vec::new(),
             used_ports: BTreeMap::new(),
             health: None,
+            route_check: None,
             liveness: None,
             active: None,
             store: None,
@@ -163,10 +167,10 @@ impl Unit {
         self.local_volumes().next().is_some()
     }
 
-    /// Returns the readiness check that applies: the declared one, or else that of the image or the driver.
+    /// Returns the readiness check that applies: the declared one, or else that of the image, the driver or the route.
     pub fn readiness(&self) -> Option<&Health> {
         let of_driver = matches!(self.run, Run::Nixos(_)).then(NixosContainer::unit_check);
-        self.health.as_ref().or_else(|| self.image_health()).or(of_driver)
+        self.health.as_ref().or_else(|| self.image_health()).or(of_driver).or(self.route_check.as_ref())
     }
 
     /// Returns the image's `HEALTHCHECK`, unless it is turned off or this is the attempt of a job.

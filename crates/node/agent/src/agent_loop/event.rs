@@ -79,6 +79,8 @@ pub(crate) struct HealthCheckEvent {
     pub(super) kind: CheckKind,
     pub(super) result: CheckResult,
     pub(super) health: Health,
+    /// True if the check has failed in a container that has ports, but listens on none at all.
+    pub(super) has_no_listener: bool,
     /// The units that do not work, if this is the readiness check of a NixOS container.
     pub(super) unit_failures: Option<Box<UnitFailures>>,
 }

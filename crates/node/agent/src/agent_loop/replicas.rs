@@ -138,6 +138,7 @@ impl AgentLoop {
             result: CheckResult::Passed,
             health,
             unit_failures,
+            ..
         }) = event
         else {
             return None;
@@ -148,10 +149,12 @@ impl AgentLoop {
     }
 
     pub(super) fn on_check_result(&mut self, event: HealthCheckEvent) {
-        let HealthCheckEvent { id, run, kind, result, health, unit_failures } = event;
+        let HealthCheckEvent { id, run, kind, result, health, has_no_listener, unit_failures } = event;
+        let now = self.now();
         if let Some(run) = self.runs.get_by_run_id(&id, run) {
             if kind == crate::core::CheckKind::Readiness {
                 run.unit_failures = unit_failures;
+                run.startup = run.startup.after_check(result == CheckResult::Passed, has_no_listener, now);
                 run.on_readiness_check(result == CheckResult::Passed);
             }
             self.state.on_event(&id, Event::Checked { kind, result, health }, self.now());

@@ -1,12 +1,14 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
 use icefield_api::{Line, NodeProblem, NodeProblemKind, ReplicaState};
+use icefield_plan::ReplicaId;
 
 use super::AgentLoop;
 use super::server_link::ServerLink;
 use crate::activation::ActivationInput;
 use crate::core::has_lost_endpoint;
 use crate::demand::DemandSource;
+use crate::replica::Startup;
 use crate::servers::Report;
 
 impl AgentLoop {
@@ -50,7 +52,7 @@ impl AgentLoop {
             floating_ips: self.floating_ips.reports.clone(),
             generation: self.generation.number(),
             replicas,
-            preparing: self.requirements.preparing.clone(),
+            preparing: self.requirements.preparing.iter().chain(self.silent_starts()).cloned().collect(),
             endpoints: self.requirements.endpoints.revisions().clone(),
             problems,
             drift: self.drift.findings().into_iter().map(Line::from).collect(),
@@ -64,6 +66,13 @@ impl AgentLoop {
             copies: self.copies.report(),
             log_sinks: self.log_sinks.failures(),
         });
+    }
+
+    /// Iterates over the replicas whose first process is still on its way to listen on a port.
+    fn silent_starts(&self) -> impl Iterator<Item = &ReplicaId> {
+        let silent =
+            self.runs.iter().filter(|(_, run)| run.process.is_some() && matches!(run.startup, Startup::Silent(_)));
+        silent.map(|(id, _)| id).filter(|id| self.state.restarts(id) == 0)
     }
 
     /// Returns the running gateways that route to on-demand services.

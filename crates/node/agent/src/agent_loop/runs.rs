@@ -1,6 +1,7 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use icefield_api::UnitFailures;
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
+use icefield_runtime::driver::container_listeners;
 use icefield_runtime::driver::driver_of;
 use icefield_runtime::launch::{LaunchSpec, renew_private_tmp};
 use icefield_runtime::process::Process;
@@ -298,6 +300,8 @@ impl Runs {
         }
         let id = id.clone();
         let mut unit_failures = run.unit_failures.clone();
+        let ports = spec.sandbox_tcp_ports();
+        let inspected = (kind == CheckKind::Readiness && !ports.is_empty() && !is_nixos).then(|| run.dirs.clone());
         let permit = self.gate.enter_for(spec, Activity::Check);
         tasks.spawn(async move {
             let _permit = permit.await;
@@ -322,7 +326,15 @@ impl Runs {
             if let (true, Some(units), CheckResult::Failed(reason)) = (checks_units, &unit_failures, &mut result) {
                 *reason = format!("{units}; {reason}");
             }
+            let mut has_no_listener = false;
+            if let (Some(dirs), CheckResult::Failed(reason)) = (inspected, &mut result)
+                && let Ok(Some(listeners)) = spawn_blocking(move || container_listeners(&dirs)).await
+            {
+                has_no_listener = listeners.is_empty();
+                explain_listeners(reason, &listeners, &ports);
+            }
             AgentEvent::HealthChecked(HealthCheckEvent {
+                has_no_listener,
                 id,
                 run: replica.spec.run,
                 kind,
@@ -402,6 +414,16 @@ async fn check_ports(replica: &CheckedReplica) -> CheckResult {
         }
     }
     CheckResult::Passed
+}
+
+/// Adds the addresses on which a container listens to the `reason` of a failed check, if that is not on all of its declared `ports`.
+fn explain_listeners(reason: &mut String, listeners: &BTreeSet<SocketAddr>, ports: &[u16]) {
+    const MAX_LISTED: usize = 4;
+    let is_open = |port: &u16| listeners.iter().any(|address| address.port() == *port && !address.ip().is_loopback());
+    if let Some(closed) = ports.iter().find(|port| !is_open(port)).filter(|_| !listeners.is_empty()) {
+        let listed: Vec<String> = listeners.iter().take(MAX_LISTED).map(SocketAddr::to_string).collect();
+        *reason = format!("it listens on {}, but not on 0.0.0.0:{closed}; {reason}", listed.join(", "));
+    }
 }
 
 /// Names `other` in the status of `reader`, whose team must not learn the names in other namespaces.

@@ -139,7 +139,8 @@ impl AgentLoop {
             .collect();
         let with_volumes =
             node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
-        let replicas = with_volumes.map(|(id, replica)| {
+        let replicas = with_volumes.filter_map(|(id, replica)| {
+            let unit = std::sync::Arc::clone(&node_config.unit(id)?.unit);
             // Two keys can mean the same shared volume.
             let mut seen = BTreeSet::new();
             let mut ids = replica.volume_ids();
@@ -151,7 +152,7 @@ impl AgentLoop {
             let job = jobs.next().map(|(attempt, _)| attempt.service.clone());
             let is_current = self.runs.get(id).is_some_and(|run| run.spec.incarnation.volumes == replica.volume_ids());
             let is_healthy = is_current && self.state.is_healthy(id);
-            (id.clone(), ReplicaVolumes { ids, is_quiesced, is_healthy, job })
+            Some((id.clone(), ReplicaVolumes { ids, unit, is_quiesced, is_healthy, job }))
         });
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
     }

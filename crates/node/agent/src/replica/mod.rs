@@ -18,7 +18,7 @@ pub use kill::kill_all;
 pub(crate) use launcher::{Launcher, RunParameters};
 pub(crate) use port_hijack::reclaim_agent_address;
 pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
-pub(crate) use run::{Run, RunEvent, TaggedRunEvent};
+pub(crate) use run::{Run, RunEvent, Startup, TaggedRunEvent};
 pub(crate) use supervisor::{await_ready, launch, wait_for_exit};
 pub(crate) use teams::Teams;
 pub(crate) use watch::RunWatch;

@@ -1,5 +1,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use icefield_api::Exit;
 use icefield_cgroup::OrphanProcesses;
@@ -10,7 +11,7 @@ use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::launch::{LaunchSpec, Outcome, StopRequest};
 use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number, signal_pid};
 use icefield_runtime::shim::extend_deadline;
-use icefield_runtime::time::Uptime;
+use icefield_runtime::time::{Moment, Uptime};
 use icefield_spec::Revision;
 
 use crate::files::TemplateRevision;
@@ -33,6 +34,32 @@ pub(crate) struct Run {
     pub(crate) oom_kills: OomKills,
     /// The units that did not work at the last readiness check, if it is a NixOS container.
     pub(crate) unit_failures: Option<Box<icefield_api::UnitFailures>>,
+    pub(crate) startup: Startup,
+}
+
+/// The progress of a container until it listens on a port. Before that, it may be migrating its data, and must not be given up.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Startup {
+    #[default]
+    Unknown,
+    /// It has listened on no port since this time.
+    Silent(Moment),
+    Over,
+}
+
+impl Startup {
+    /// The longest time that a rollout's deadline is put off.
+    const LIMIT: Duration = Duration::from_secs(300);
+
+    /// Returns the state after a readiness check.
+    pub(crate) fn after_check(self, has_passed: bool, has_no_listener: bool, now: Moment) -> Self {
+        match self {
+            Self::Unknown if has_no_listener => Self::Silent(now),
+            Self::Unknown if !has_passed => self,
+            Self::Silent(since) if has_no_listener && now.saturating_sub(since) < Self::LIMIT => self,
+            _ => Self::Over,
+        }
+    }
 }
 
 /// The progress of the versions of live secrets, each as in [`TemplateRevision::secret_versions`].
@@ -102,6 +129,7 @@ impl Run {
             kill_attempts: 0,
             oom_kills,
             unit_failures: None,
+            startup: Startup::Unknown,
         }
     }
 

@@ -158,7 +158,9 @@ enum Session {
 fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<Session, SessionError> {
     let action = match &request {
         SessionRequest::ExportVolumes { .. } => Some(VolumeAction::Export),
-        SessionRequest::ImportVolumes { replace, .. } => Some(VolumeAction::Import { replace: *replace }),
+        SessionRequest::ImportVolumes { replace, into, .. } => {
+            Some(VolumeAction::Import { replace: *replace, into: into.clone() })
+        }
         _ => None,
     };
     if let Some(action) = action {

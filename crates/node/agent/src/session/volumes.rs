@@ -15,11 +15,12 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::{get, post};
 use futures_util::TryStreamExt as _;
 use icefield_api::SessionEnd;
-use icefield_archive::{ExactUnpackError, pack_exactly, unpack_exactly};
+use icefield_archive::{ExactUnpackError, pack_exactly, unpack_directory_exactly, unpack_exactly};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::process::lock_holder;
-use icefield_spec::Millis;
+use icefield_runtime::wrap_imported_bind;
+use icefield_spec::{BindUpload, Millis, Name};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
@@ -36,12 +37,13 @@ const BUFFER_SIZE: usize = 256 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The direction of a transfer.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) enum VolumeAction {
     Export,
-    /// `replace` is true if the volumes may have files already, which are deleted.
+    /// See [`icefield_api::SessionRequest::ImportVolumes`].
     Import {
         replace: bool,
+        into: Option<Name>,
     },
 }
 
@@ -76,6 +78,10 @@ enum TransferError {
     InUse(ReplicaId),
     #[error("the archive has no files")]
     Empty,
+    #[error("{0} has no volume {1}")]
+    NoVolume(ReplicaId, Name),
+    #[error("the replica would not see the files for {key}: it mounts only {part:?} of that volume")]
+    Unseen { key: Name, part: PathBuf },
     #[error("{0}")]
     Unpack(#[from] ExactUnpackError),
     #[error("{0}")]
@@ -104,7 +110,7 @@ impl VolumeTransfer {
         let Self { dirs, holds, id, action, archive, client } = self;
         let done = match action {
             VolumeAction::Export => export(&dirs, &holds, &id, archive).await,
-            VolumeAction::Import { replace } => import(&dirs, &holds, &id, archive, replace).await,
+            VolumeAction::Import { replace, into } => import(&dirs, &holds, &id, archive, (replace, into)).await,
         };
         let outcome = done.map(|down| format!("{id} was stopped for {down}, and is starting again")).map_err(Arc::new);
         if let Err(error) = &outcome {
@@ -157,25 +163,35 @@ async fn import(
     holds: &VolumeHolds,
     id: &ReplicaId,
     archive: DuplexStream,
-    replace: bool,
+    (replace, into): (bool, Option<Name>),
 ) -> Result<Millis, TransferError> {
-    let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
+    let select = |mut own: ReplicaVolumes| {
+        own.ids.retain(|key, _| into.as_ref().is_none_or(|into| into == key));
+        into.clone().filter(|_| own.ids.is_empty()).map_or(Ok(own), |key| Err(TransferError::NoVolume(id.clone(), key)))
+    };
+    let own = select(holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?)?;
     check_empty(dirs, id, &own, replace)?;
     let staged = StagingDir::create(dirs, id)?;
     let archive = SyncIoBridge::new(archive);
     let to = staged.directory.clone();
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
+    let (only, data) = (into.clone(), dirs.clone());
     let unpacked = spawn_blocking(move || {
-        unpack_exactly(SpaceLimitedReader::new(archive, &to), &to, Some(&names)).map_err(|error| match error {
+        let archive = SpaceLimitedReader::new(archive, &to);
+        let unpacked = match only.map(|key| to.join(key.as_str())) {
+            Some(directory) => fs::create_dir(&directory).map(|()| unpack_directory_exactly(archive, &directory))?,
+            None => unpack_exactly(archive, &to, Some(&names)),
+        };
+        unpacked.map_err(|error| match error {
             ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => source.into(),
             error => TransferError::from(error),
         })?;
-        if fs::read_dir(&to)?.next().is_some() { Ok(()) } else { Err(TransferError::Empty) }
+        if fs::read_dir(&to)?.next().is_some() { arrange(&data, &to, &own) } else { Err(TransferError::Empty) }
     });
     unpacked.await.map_err(io::Error::other)??;
     let hold = holds.hold(id, "waiting for its volumes to be replaced").await?;
     let begin = Instant::now();
-    let own = quiesced_volumes(holds, id)?;
+    let own = select(quiesced_volumes(holds, id)?)?;
     // The replica may have written something meanwhile.
     check_empty(dirs, id, &own, replace)?;
     let directory = staged.directory.clone();
@@ -183,6 +199,25 @@ async fn import(
     spawn_blocking(move || store.import(&directory, &own.ids)).await.map_err(io::Error::other)??;
     drop(hold);
     Ok(Millis::from(begin.elapsed()))
+}
+
+/// Gives the `staged` directories of binds their layout, and checks that the replica would see the files of each.
+fn arrange(dirs: &DataDir, staged: &Path, own: &ReplicaVolumes) -> Result<(), TransferError> {
+    for (key, id) in &own.ids {
+        let directory = staged.join(key.as_str());
+        if !fs::read_dir(&directory).is_ok_and(|mut files| files.next().is_some()) {
+            continue;
+        }
+        if key.as_str().starts_with(BindUpload::VOLUME_PREFIX) {
+            wrap_imported_bind(&directory, &dirs.volume(*id).data())?;
+        }
+        let parts: Vec<PathBuf> = own.unit.mounts_of(key).map(|(_, part)| part).collect();
+        if !parts.is_empty() && parts.iter().all(|part| directory.join(part).symlink_metadata().is_err()) {
+            let part = parts[0].strip_prefix(BindUpload::FILES_DIR).unwrap_or(&parts[0]).to_owned();
+            return Err(TransferError::Unseen { key: key.clone(), part });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the volumes of a replica that was stopped for an export or import.

@@ -29,6 +29,8 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct ReplicaVolumes {
     /// The local volumes, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
+    /// The unit that the replica is to run.
+    pub(crate) unit: Arc<icefield_spec::Unit>,
     /// True if all users of these volumes were stopped for a volume transfer, and have exited.
     pub(crate) is_quiesced: bool,
     /// True if the replica runs on these volumes, and passes its health check.

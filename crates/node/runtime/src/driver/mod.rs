@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Name, Run, StorePath, Unit};
 
+pub use container::container_listeners;
 pub(crate) use container::{network_hook, set_up_mounts};
 pub use host::DriverHost;
 pub use host::GuestConfig;

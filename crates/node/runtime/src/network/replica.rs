@@ -121,6 +121,12 @@ impl LaunchSpec {
         self.attachment().is_some_and(Attachment::is_user_mode)
     }
 
+    /// Returns the numbers of the declared TCP ports within the replica's own network; none if it has no such network.
+    pub fn sandbox_tcp_ports(&self) -> Vec<u16> {
+        let ports = self.network().into_iter().flat_map(|network| network.ports.values());
+        ports.filter(|port| port.transports.contains(&Transport::Tcp)).map(|port| port.inner).collect()
+    }
+
     /// Returns the number on which the replica's program listens for a declared port.
     pub fn listen_port(&self, port: &Name) -> Option<u16> {
         match self.network() {

@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 
 use icefield_cache::Hash;
 use icefield_fs::untrusted::{Handle, remove_tree};
+use icefield_spec::BindUpload;
 use serde::{Deserialize, Serialize};
 
 use super::{FileOwner, copy_entry, ensure_directory, entry_path, find, set_attributes, sync_file_system};
 use crate::time::unix_time;
 
-/// The subdirectory of the volume with the project's files.
-pub(crate) const PROJECT_FILES: &str = "files";
+const PROJECT_FILES: &str = BindUpload::FILES_DIR;
 const MANIFEST: &str = "manifest.json";
 const INCOMING: &str = "incoming";
 const REPLACED: &str = "replaced";
@@ -35,7 +35,7 @@ const MAX_MANIFEST_BYTES: u64 = 64 << 20;
 pub(crate) enum SyncError {
     #[error(
         "both the project and a container have changed {0:?}; to keep the container's version, remove or exclude it in the project; to \
-         replace it, use bind(overwrite = True)"
+         replace it, use bind(overwrite = True), or in Compose `x-icefield: {{overwrite: true}}`"
     )]
     Conflict(PathBuf),
     #[error(transparent)]
@@ -100,6 +100,26 @@ pub(crate) fn sync(package: &Path, volume: &Handle, overwrite: bool, reserve: u6
     manifest.files.extend(changes.into_iter().map(|change| (change.path, vec![change.wanted])));
     manifest.files.retain(|_, versions| *versions != [FileVersion::Absent]);
     Ok(manifest.write(volume)?)
+}
+
+/// Gives the directory `imported` the layout of a bind's volume, unless it is the export of one. It is about to replace the volume
+/// `current`, whose manifest it keeps, so that its files count as a container's changes.
+///
+/// # Errors
+/// The disk cannot be written.
+pub fn wrap_imported_bind(imported: &Path, current: &Path) -> io::Result<()> {
+    let is = |name, kind: fn(&fs::Metadata) -> bool| {
+        fs::symlink_metadata(imported.join(name)).is_ok_and(|found| kind(&found))
+    };
+    if is(MANIFEST, fs::Metadata::is_file) && is(PROJECT_FILES, fs::Metadata::is_dir) {
+        return Ok(());
+    }
+    // No key of a volume has a dot.
+    let content = imported.with_extension("content");
+    fs::rename(imported, &content)?;
+    fs::create_dir(imported)?;
+    fs::rename(content, imported.join(PROJECT_FILES))?;
+    SyncManifest::read(&Handle::open(current)?)?.write(&Handle::open(imported)?)
 }
 
 /// Returns the changes to apply, each directory before its entries.

@@ -7,7 +7,7 @@ use icefield_plan::RepositoryId;
 use icefield_provision::install::AGENT_DATA;
 use icefield_spec::BackupTarget;
 
-use super::{backups_of, full_owner};
+use super::{backups_of, owners};
 use crate::output;
 
 /// The arguments of `icefield backup credentials`.
@@ -21,7 +21,7 @@ pub(super) struct CredentialsArgs {
 }
 
 pub(super) async fn run(client: &Client, arguments: &CredentialsArgs) -> Result<(), CommandError> {
-    let owner = &full_owner(client, &arguments.owner).await?;
+    let owner = &owners::resolve_one(client, &arguments.owner).await?;
     let mut repositories = backups_of(client, owner).await?.repositories;
     repositories.retain(|repository| arguments.repository.is_none_or(|id| id == repository.id));
     let repository = current(owner, &repositories)?;

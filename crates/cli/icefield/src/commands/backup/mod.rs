@@ -1,4 +1,5 @@
 mod credentials;
+mod owners;
 mod progress;
 mod restore;
 mod restore_all;
@@ -6,7 +7,7 @@ mod task;
 
 use clap::{Args, Subcommand};
 use icefield_api::operations::{CancelBackup, ListBackups, ShowBackups};
-use icefield_api::{BackupFailure, BackupKind, BackupSelection, Backups, VolumeOwner};
+use icefield_api::{BackupFailure, BackupKind, BackupSelection, Backups, SCHEMA, VolumeOwner};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_command::environment::now;
@@ -14,13 +15,12 @@ use icefield_command::environment::now;
 use self::credentials::CredentialsArgs;
 use self::restore::RestoreVolumesArgs;
 use self::task::BackupTaskArgs;
-use super::volume::full_owner;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::{connect, output, render};
 
 /// Lists, creates, tests or restores backups of volumes
 ///
-/// Declare backups with `volume(backup = True)`. For those of the control plane, see `icefield cluster backup`.
+/// Once the cluster has a backup target, all volumes have backups. For those of the control plane, see `icefield cluster backup`.
 #[derive(Debug, Args)]
 pub(crate) struct VolumeBackupArgs {
     #[command(subcommand)]
@@ -68,9 +68,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeBackupArgs) -> Result
             BackupCommand::Verify(arguments) => task::run(client, BackupKind::Verify, arguments).await,
             BackupCommand::Restore(arguments) => restore::run(client, arguments).await,
             BackupCommand::Cancel { owner } => {
-                let selection = BackupSelection { owner: full_owner(client, owner).await? };
-                client.call(CancelBackup, [], &selection).await?;
-                output::line(&format!("cancelled the backups and restores in progress for {}", selection.owner))
+                let mut results = Vec::new();
+                for owner in owners::resolve(client, owner).await? {
+                    let cancelled = client.call(CancelBackup, [], &BackupSelection { owner: owner.clone() }).await;
+                    if cancelled.is_ok() {
+                        output::line(&format!("cancelled the backups and restores in progress for {owner}"))?;
+                    }
+                    results.push(cancelled.map(drop));
+                }
+                // Some of the volumes may have nothing to cancel.
+                Ok(results.into_iter().min_by_key(Result::is_err).unwrap_or(Ok(()))?)
             }
             BackupCommand::Credentials(arguments) => credentials::run(client, arguments).await,
         }
@@ -82,11 +89,23 @@ async fn list(client: &Client, owner: Option<&VolumeOwner>, refresh: bool, json:
     let backups = match owner {
         None => client.call(ListBackups, [], &()).await?,
         Some(owner) => {
-            let owner = &full_owner(client, owner).await?;
-            if refresh {
-                task::complete(client, owner, BackupKind::List).await?;
+            let mut all = Backups {
+                schema: SCHEMA,
+                volumes: Vec::new(),
+                restores: Vec::new(),
+                repositories: Vec::new(),
+                cluster: None,
+            };
+            for owner in &owners::resolve(client, owner).await? {
+                if refresh {
+                    task::complete(client, owner, BackupKind::List).await?;
+                }
+                let own = backups_of(client, owner).await?;
+                all.volumes.extend(own.volumes);
+                all.restores.extend(own.restores);
+                all.repositories.extend(own.repositories);
             }
-            backups_of(client, owner).await?
+            all
         }
     };
     if json.json {

@@ -12,8 +12,8 @@ use icefield_command::environment::now;
 use icefield_spec::{Millis, Name};
 
 use super::progress::{POLL_INTERVAL, ProgressText, poll};
-use super::{restore_all, task, with_hint};
-use crate::commands::volume::{full_owner, require_confirmation};
+use super::{owners, restore_all, task, with_hint};
+use crate::commands::volume::require_confirmation;
 use crate::{connect, output, render};
 
 /// The time to wait for a fresh list of snapshots before the preview uses the last known one.
@@ -50,29 +50,44 @@ pub(super) struct RestoreVolumesArgs {
 
 pub(super) async fn run(client: &Client, arguments: &RestoreVolumesArgs) -> Result<(), CommandError> {
     let Some(owner) = &arguments.owner else { return restore_all::run(client, arguments.yes, arguments.timeout).await };
-    let owner = &full_owner(client, owner).await?;
     let from = match &arguments.from {
-        Some(from) => Some(full_owner(client, from).await?),
+        Some(from) => Some(owners::resolve_one(client, from).await?),
         None => None,
     };
-    let mut request = RestoreRequest {
-        owner: owner.clone(),
-        from,
-        snapshot: arguments.snapshot.clone(),
-        node: arguments.node.clone(),
+    let owners = match from.is_some() || arguments.snapshot.is_some() {
+        true => vec![owners::resolve_one(client, owner).await?],
+        false => owners::resolve(client, owner).await?,
     };
-    let preview = preview(client, &mut request).await?;
-    output::print(&render::restore_preview(&preview, now()))?;
-    output::line(&format!("{owner} will not see later writes; the replaced volumes are kept as orphans"))?;
+    let mut requests = Vec::new();
+    for owner in owners {
+        let mut request = RestoreRequest {
+            owner,
+            from: from.clone(),
+            snapshot: arguments.snapshot.clone(),
+            node: arguments.node.clone(),
+        };
+        output::print(&render::restore_preview(&preview(client, &mut request).await?, now()))?;
+        output::line(&format!(
+            "{} will not see later writes; the replaced volumes are kept as orphans",
+            request.owner
+        ))?;
+        requests.push(request);
+    }
     if !arguments.yes {
         require_confirmation("Restore?")?;
     }
-    let restore = start(client, &request).await?;
+    let mut restores = Vec::new();
+    for request in &requests {
+        restores.push(start(client, request).await?);
+    }
     if arguments.no_wait {
         return output::line("the restore has started; check progress with `icefield backup list`");
     }
     output::print_to_stderr(&format!("Ctrl-C does not stop the restore; `icefield backup cancel {owner}` does\n"));
-    let volumes = wait_for_volumes(client, restore).await?;
+    let mut volumes = Vec::new();
+    for restore in restores {
+        volumes.extend(wait_for_volumes(client, restore).await?);
+    }
     wait_for_replicas(client, &volumes, arguments.timeout).await
 }
 

@@ -6,7 +6,7 @@ use icefield_command::CommandError;
 use icefield_command::environment::now;
 
 use super::progress::{ProgressText, poll};
-use super::{backups_of, full_owner, with_hint};
+use super::{backups_of, owners, with_hint};
 use crate::{output, render};
 
 /// The arguments of `icefield backup create` and `icefield backup verify`.
@@ -20,18 +20,22 @@ pub(super) struct BackupTaskArgs {
 }
 
 pub(super) async fn run(client: &Client, kind: BackupKind, arguments: &BackupTaskArgs) -> Result<(), CommandError> {
-    let owner = full_owner(client, &arguments.owner).await?;
+    let owners = owners::resolve(client, &arguments.owner).await?;
     if arguments.no_wait {
-        client.call(RequestBackup, [], &BackupRequest { owner, kind }).await?;
+        for owner in owners {
+            client.call(RequestBackup, [], &BackupRequest { owner, kind }).await?;
+        }
         return output::line(&format!("the {kind} is queued; check progress with `icefield backup list`"));
     }
-    for BackupStatus { owner, key, latest, .. } in complete(client, &owner, kind).await? {
-        output::line(&match (kind, latest) {
-            (BackupKind::Backup, Some(snapshot)) => {
-                format!("{owner} {key}: saved {}", render::backup_snapshot(&snapshot, now()))
-            }
-            _ => format!("{owner} {key}: the {kind} succeeded"),
-        })?;
+    for owner in &owners {
+        for BackupStatus { owner, key, latest, .. } in complete(client, owner, kind).await? {
+            output::line(&match (kind, latest) {
+                (BackupKind::Backup, Some(snapshot)) => {
+                    format!("{owner} {key}: saved {}", render::backup_snapshot(&snapshot, now()))
+                }
+                _ => format!("{owner} {key}: the {kind} succeeded"),
+            })?;
+        }
     }
     Ok(())
 }

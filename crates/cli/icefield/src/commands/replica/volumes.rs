@@ -9,7 +9,9 @@ use futures_util::{Stream, StreamExt as _};
 use icefield_api::SessionRequest;
 use icefield_client::{Client, Session, SessionError};
 use icefield_command::CommandError;
+use icefield_command::client::applied_spec;
 use icefield_placement::ReplicaId;
+use icefield_spec::{BindUpload, Name, ServiceName, Spec, volume_key};
 
 use super::streams::{file, session_error, standard_input, text};
 use super::target::choose;
@@ -34,6 +36,9 @@ pub(crate) struct VolumeImportArgs {
     replica: String,
     /// The file to read; - for stdin
     file: PathBuf,
+    /// Replace only this volume, by an archive of its content. Name it, its bind, or its path in the container
+    #[arg(long, value_name = "VOLUME")]
+    into: Option<String>,
     /// Overwrite the replica's existing data
     #[arg(long)]
     replace: bool,
@@ -91,11 +96,17 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
         false => Some(File::open(path).map_err(|error| CommandError::new(format!("{}: {error}", path.display())))?),
     };
     let replica = choose(client, &arguments.replica).await?;
+    let into = match &arguments.into {
+        Some(written) => Some(find_volume(&applied_spec(client).await?, &replica.service, written)?),
+        None => None,
+    };
+    let replaced =
+        into.as_ref().map_or(format!("the volumes of {replica} are"), |key| format!("{key} of {replica} is"));
     let session = client
         .session(
             &replica.service,
             replica.index,
-            &SessionRequest::ImportVolumes { replace: *replace, force: arguments.force },
+            &SessionRequest::ImportVolumes { replace: *replace, into, force: arguments.force },
         )
         .await?;
     let send = async {
@@ -110,8 +121,23 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
         message = wait_for_exit(&session) => message?,
         () = send => return Ok(1),
     };
-    output::line(&format!("the volumes of {replica} are replaced; {}", strip_replica_name(&replica, &message)))?;
+    output::line(&format!("{replaced} replaced; {}", strip_replica_name(&replica, &message)))?;
     Ok(0)
+}
+
+/// Returns the key of the volume of `service` that a user calls `written`.
+fn find_volume(spec: &Spec, service: &ServiceName, written: &str) -> Result<Name, CommandError> {
+    let unit = &spec.services.get(service).ok_or_else(|| CommandError::new(format!("{service} is no service")))?.unit;
+    let path = written.trim_start_matches("./").trim_end_matches('/');
+    let is_named = |key: &&Name| {
+        **key == *icefield_compose::starlark::valid_name(written) && !written.contains('/')
+            || **key == volume_key(BindUpload::VOLUME_PREFIX, path)
+            || unit.mounts_of(key).any(|(target, _)| target == path)
+    };
+    unit.local_volumes().find(is_named).cloned().ok_or_else(|| {
+        let keys: Vec<&str> = unit.local_volumes().map(Name::as_str).collect();
+        CommandError::new(format!("{service} has no volume {written}")).hint(format!("it has: {}", keys.join(", ")))
+    })
 }
 
 /// Shortens a message about `replica` for a sentence that has its name already.

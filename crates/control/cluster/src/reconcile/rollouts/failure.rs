@@ -128,7 +128,9 @@ impl RolloutView<'_> {
             Some(health) if health.grace > deadline => {
                 "; if it is only slow to start, raise the `deadline` of its update"
             }
-            Some(_) => "; if it is only slow to start, raise the `grace` of its health check",
+            Some(_) => {
+                "; if it is only slow to start, raise the `grace` of its health check (`start_period` in Compose)"
+            }
             None => "",
         };
         Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))

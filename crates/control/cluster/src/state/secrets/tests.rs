@@ -296,7 +296,7 @@ fn a_backup_target_needs_the_secrets_of_its_own_namespace() {
     let mut db = spec.services["api"].clone();
     db.namespace = Some(name("shop"));
     db.unit.volumes.insert(name("data"), Default::default());
-    db.backups.insert(name("data"), policy);
+    db.backups.insert(name("data"), Some(policy));
     spec.namespaces.insert(name("shop"), Default::default());
     spec.services.insert(name("shop/db"), db);
     let reason = rejection_message(sample.command(apply(&spec)));

@@ -54,13 +54,8 @@ pub(super) fn expand_service(
             "configs" => for_each_item(value, |item| file_reference(item, "/")),
             "volumes" => for_each_item(value, |item| volume(item, resolve)),
             "devices" => for_each_item(value, device),
-            "ports" => {
-                let mut expanded = Vec::new();
-                for item in std::mem::take(value).items() {
-                    expanded.extend(ports(item, budget)?);
-                }
-                *value = Yaml::List(expanded);
-            }
+            "ports" => expand_ports(value, budget)?,
+            "x-icefield" => value.get_mut("publish").map_or(Ok(()), |publish| expand_ports(publish, budget))?,
             _ => {}
         }
     }
@@ -144,6 +139,15 @@ fn volume(item: &mut Yaml, resolve: Resolve<'_>) {
     if item.at("type").as_text() == "bind" {
         resolve_field(item, "source", resolve);
     }
+}
+
+fn expand_ports(list: &mut Yaml, budget: &mut Budget) -> Result<(), ComposeError> {
+    let mut expanded = Vec::new();
+    for item in std::mem::take(list).items() {
+        expanded.extend(ports(item, budget)?);
+    }
+    *list = Yaml::List(expanded);
+    Ok(())
 }
 
 /// Expands `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` to one item for each port of the container.

@@ -10,7 +10,10 @@ pub(super) fn merge(base: &mut Yaml, over: Yaml, path: &[&str]) {
     // Here even a null replaces the earlier value.
     if matches!(
         key,
-        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["environment" | "ulimits", _] | ["build", "args", _]
+        ["command" | "entrypoint"]
+            | ["healthcheck", "test"]
+            | ["environment" | "ulimits" | "x-icefield", _]
+            | ["build", "args", _]
     ) {
         *base = over;
         return;

@@ -85,6 +85,23 @@ fn labels_are_valid_and_cannot_be_spelled_by_others() {
 }
 
 #[test]
+fn a_route_admits_the_gateway_unless_a_rule_restricts_it() {
+    let gateway: ServiceName = "public".parse().unwrap();
+    let web: ServiceName = "shop/web".parse().unwrap();
+    let reads = Allow { methods: vec!["GET".into()], ..Allow::everything(gateway.clone()) };
+    for (rule, expected) in [(Allow::everything(web.clone()), Permission::Everything), (reads, Permission::PerRequest)]
+    {
+        let mut spec = push(fleet(vec![], &[]), "shop", &[("shop/web", Some(vec![route("/*", "web")]))]);
+        spec.services.get_mut(&web).unwrap().allow = vec![rule];
+        let spec = spec.resolve().into_spec();
+        assert_eq!(served(&spec), ["shop.apps.test/* shop/web"]);
+        let permission = |port| Allow::permission(&spec.services[&web].allow, &gateway, &web, &name(port));
+        assert_eq!(permission("http"), expected);
+        assert_ne!(permission("admin"), Permission::Everything);
+    }
+}
+
+#[test]
 fn nothing_else_is_published_implicitly() {
     let intranet = Route { auth: Some(RouteAuth::Basic { secret: name("staff") }), ..route("intranet.test", "hr/web") };
     let spec = push(fleet(vec![intranet], &[]), "hr", &[("hr/web", None)]);

@@ -1,11 +1,14 @@
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _};
+use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 
 use icefield_cgroup::groups_of;
+use procfs::net::TcpState;
 use rustix::fs::{Gid, Mode, Uid};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, LinkNameSpaceType, move_into_link_name_space, set_capabilities, set_thread_groups,
@@ -36,6 +39,16 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
         Task::Pack(path) => join_file_system(dirs).map(|()| pack(path)),
         Task::Unpack(path) => join_file_system(dirs).map(|()| unpack(path)),
     }
+}
+
+/// Returns the TCP addresses on which the programs of a container with its own network listen; `None` if no such container runs.
+pub fn container_listeners(dirs: &ReplicaDir) -> Option<BTreeSet<SocketAddr>> {
+    let init = record::read_or_warn::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).filter(Process::is_alive)?;
+    let init = procfs::process::Process::new(init.pid()?.try_into().ok()?).ok()?;
+    // The second table is missing without IPv6.
+    let sockets = init.tcp().ok()?.into_iter().chain(init.tcp6().unwrap_or_default());
+    let addresses = sockets.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address);
+    Some(addresses.filter(|address| address.ip() != crate::network::resolver::CONTAINER_ADDRESS).collect())
 }
 
 /// Gives this process the file system, user and limits of the container's init process. It stays outside the container's PID namespace, so

@@ -35,6 +35,7 @@ use std::path::PathBuf;
 use icefield_spec::{Image, Run, Unit};
 use rustix::process::geteuid;
 
+pub use self::enter::container_listeners;
 pub(crate) use self::hook::network_hook;
 pub(crate) use self::mount_setup::set_up_mounts;
 use self::spec::ContainerSpec;

@@ -12,7 +12,6 @@ use crate::StartError;
 use crate::driver::sandbox::{ENDPOINTS_DIR, FILES_DIR, NodeImage, VOLUMES_DIR, package_directory, text};
 use crate::driver::{DriverHost, Launch};
 use crate::volume_files::find;
-use crate::volume_files::sync::PROJECT_FILES;
 
 /// The mounts of all containers of one run.
 pub(super) struct Mounts<'a> {
@@ -142,7 +141,7 @@ impl<'a> Mounts<'a> {
         let package = package_directory(self.host, &upload.package).map_err(StartError::permanent)?;
         let source = self.setup.add_volume(VolumeSetup {
             directory: self.launch.volume(volume)?.to_owned(),
-            subpath: Path::new(PROJECT_FILES).join(subpath),
+            subpath: Path::new(icefield_spec::BindUpload::FILES_DIR).join(subpath),
             target: target.into(),
             read_only: mount.read_only,
             files: InitialFiles::Project { package, overwrite: mount.overwrite },

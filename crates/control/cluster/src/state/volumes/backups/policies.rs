@@ -1,4 +1,4 @@
-//! Copies the declared policies to the records of the volumes that exist.
+//! Copies the policies to the records of the volumes that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use super::record::FIRST_BACKUP_DELAY;
 use super::{ActivePolicy, BackupSubject, RepositoryRecord};
 use crate::State;
 use crate::state::VolumeRecord;
-use crate::state::volumes::attach::unit_in;
 
 impl State {
     /// Updates the policies of the volumes of `services`, and of all shared volumes.
@@ -27,7 +26,7 @@ impl State {
         for service in services {
             let all = VolumeOwner { shared: false, service: service.clone(), index: None };
             policies.extend(self.backups.of(&all).into_iter().map(|(subject, _)| (subject.clone(), None)));
-            for (key, policy) in spec.backups_of(service).into_iter().flatten() {
+            for (key, policy) in spec.own_backups(service) {
                 for (owner, _) in self.backed_up_volumes(&BackupSubject::new(&all, key)) {
                     policies.insert(
                         BackupSubject::new(if spec.store(service).is_some() { &all } else { owner }, key),
@@ -37,10 +36,7 @@ impl State {
             }
         }
         if self.volumes.shared_owners().next().is_some() {
-            for (user, key, policy) in spec.volume_backups() {
-                let Some(name) = unit_in(&spec, user).and_then(|unit| unit.volumes.get(key)?.shared.as_ref()) else {
-                    continue;
-                };
+            for (user, name, policy) in spec.shared_backups() {
                 let owner = VolumeOwner::shared(user, name);
                 if self.volumes.pin(&owner).is_some() {
                     policies.insert(BackupSubject::new(&owner, name), Some(policy));

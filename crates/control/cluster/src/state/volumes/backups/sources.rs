@@ -38,7 +38,7 @@ impl State {
 
     fn declared_policy(&self, owner: &VolumeOwner, key: &Name) -> Option<&BackupPolicy> {
         owner.replica()?;
-        self.spec.as_ref()?.backups_of(&owner.service)?.get(key)
+        self.spec.as_ref()?.declared_backup(&owner.service, key)
     }
 
     /// Returns the owners that a restore of `named` is about: itself, or each replica of a service.

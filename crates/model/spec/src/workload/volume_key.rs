@@ -1,11 +1,11 @@
-use icefield_spec::{Name, Revision};
+use crate::{Name, Revision};
 
 /// The maximum length of the readable part of a key.
 const MAX_SLUG_LEN: usize = 44;
 
 /// Returns the key of a volume that the build adds for a relative path: `image-var-lib-mysql` for `image-` and `var/lib/mysql`. A hash tells
 /// apart the paths that a name cannot spell. Existing data is found by this key, so it must never change.
-pub(crate) fn volume_key(prefix: &'static str, path: &str) -> Name {
+pub fn volume_key(prefix: &'static str, path: &str) -> Name {
     let lowercase = path.to_ascii_lowercase();
     let words: Vec<&str> =
         lowercase.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
