@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use icefield_platforms::{Difference, Rejected};
-use icefield_spec::{Name, ResolvedSpec, Strategy};
+use icefield_spec::{ResolvedSpec, SecretName, Strategy};
 
 use crate::api::MAX_CONCURRENCY;
 use crate::manifests::rollout::{Phase, Policy, Record, revision_of};
@@ -41,7 +41,7 @@ pub enum DeployError {
     MissingSidecar(ObjectId),
     /// These Secrets do not exist and no value was provided, as (namespace, name).
     #[error("secrets are missing")]
-    Secrets(Vec<(String, Name)>),
+    Secrets(Vec<(String, SecretName)>),
     /// A CRD required by the mesh is not installed.
     #[error("the cluster has no CRD for {0}; are Istio and the Gateway API installed?")]
     Missing(String),
@@ -90,7 +90,7 @@ pub struct Request {
     /// The compiler options.
     pub options: Options,
     /// The secret values to set, by name.
-    pub secrets: BTreeMap<Name, Vec<u8>>,
+    pub secrets: BTreeMap<SecretName, Vec<u8>>,
     /// True to adopt existing unmanaged objects into the stack.
     pub take_over: bool,
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
-use icefield_spec::Name;
+use icefield_spec::{Name, SecretName};
 use serde_json::{Value, json};
 
 use super::{DeployError, Request};
@@ -11,7 +11,7 @@ use crate::manifests::{Object, ObjectId, SecretKind, keys};
 /// Builds the Secrets for the provided values, and records every Secret's version in the request's options.
 pub(super) async fn prepare(
     api: &Kubernetes,
-    needed: &BTreeMap<(String, Name), SecretKind>,
+    needed: &BTreeMap<(String, SecretName), SecretKind>,
     cluster: &Name,
     request: &mut Request,
 ) -> Result<Vec<Object>, DeployError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_platforms::workload::listening_ports;
-use icefield_spec::{AcmeChallenge, Backend, Gateway, GatewayTls, Name, Port, Route, RouteAction, ServiceName};
+use icefield_spec::{AcmeChallenge, Backend, Gateway, GatewayTls, Port, Route, RouteAction, SecretName, ServiceName};
 use serde_json::{Value, json};
 
 use super::controller::short_hash;
@@ -247,7 +247,7 @@ impl Compiler<'_> {
         let issuer = match tls {
             GatewayTls::Secrets { secrets } => {
                 secrets.iter().for_each(|secret| self.need_secret(name, secret, SecretKind::Certificate));
-                return secrets.iter().map(|secret: &Name| json!({ "name": secret })).collect();
+                return secrets.iter().map(|secret: &SecretName| json!({ "name": secret })).collect();
             }
             GatewayTls::SelfSigned {} => json!({ "selfSigned": {} }),
             GatewayTls::Acme(acme) => {

@@ -27,7 +27,7 @@ use std::str::FromStr;
 
 use icefield_platforms::workload::{report_unsupported_features, workloads};
 use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
-use icefield_spec::{Name, Quota, ResolvedSpec, ServiceName, Spec};
+use icefield_spec::{Name, Quota, ResolvedSpec, SecretName, ServiceName, Spec};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ResourceQuotaSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -88,7 +88,7 @@ pub struct Options {
     /// The files of packages.
     pub packages: PackageFiles,
     /// The version of each Secret, by its namespace and name. A new version replaces the pods that use the Secret.
-    pub secret_versions: BTreeMap<(String, Name), u64>,
+    pub secret_versions: BTreeMap<(String, SecretName), u64>,
 }
 
 impl Options {
@@ -130,7 +130,7 @@ pub struct Manifests {
     /// The rollout policy of each workload.
     pub rollouts: BTreeMap<ObjectId, rollout::Policy>,
     /// The Secrets that the objects need, by namespace and name. A spec has no values for them.
-    pub secrets: BTreeMap<(String, Name), SecretKind>,
+    pub secrets: BTreeMap<(String, SecretName), SecretKind>,
     /// The settings that behave differently.
     pub differences: Vec<Difference>,
 }
@@ -237,7 +237,10 @@ impl Compiler<'_> {
         }
     }
 
-    fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
+    fn need_secret(&mut self, user: &ServiceName, secret: &SecretName, kind: SecretKind) {
+        if Name::new(secret.as_str()).is_err() {
+            self.findings.reject("secret()", format!("rename {secret} to a-z, 0-9 and '-'"));
+        }
         let key = (self.namespace_of(user), secret.clone());
         if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
             self.findings

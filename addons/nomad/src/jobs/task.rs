@@ -6,7 +6,7 @@ use icefield_platforms::workload::{
     Directories, ReplicaFacts, Segment, Variables, Workload, closure, listening_ports, render_for_all,
 };
 use icefield_spec::template::{Peer, TemplateData};
-use icefield_spec::{FileContent, MemoryLimit, Name, Package, ReplicaIndex, Revision, Run, Unit};
+use icefield_spec::{FileContent, MemoryLimit, Name, Package, ReplicaIndex, Revision, Run, SecretName, Unit};
 use serde_json::json;
 
 use super::docker::{add_mount, bind};
@@ -274,7 +274,7 @@ impl JobWriter<'_> {
     }
 
     /// Returns the template for a secret. Every job may read the Nomad variable with its own name.
-    fn secret(&mut self, workload: &Workload<'_>, secret: &Name, filter: &str) -> String {
+    fn secret(&mut self, workload: &Workload<'_>, secret: &SecretName, filter: &str) -> String {
         let path = format!("nomad/jobs/{}", job_id(&self.spec.cluster, workload.name));
         self.findings.differs("secret()", format!("the task blocks until you run `nomad var put {path} {secret}=…`"));
         format!(r#"{{{{with nomadVar "{path}"}}}}{{{{(index . "{secret}").Value{filter}}}}}{{{{end}}}}"#)

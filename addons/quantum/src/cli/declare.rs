@@ -10,7 +10,7 @@ use icefield_client::Client;
 use icefield_command::client::applied_spec;
 use icefield_spec::{
     Affinity, Allow, Bytes, ConfigFile, Cpu, FileContent, FileMode, Millis, Name, Port, Prefer, RepositoryName, Rules,
-    Run, Service, ServiceName, Spec, Spread, StackName, Unit,
+    Run, SecretName, Service, ServiceName, Spec, Spread, StackName, Unit,
 };
 
 use super::circuit::random;
@@ -166,8 +166,8 @@ impl Draft {
 }
 
 /// Returns the name of the secret behind one of a run's files, such as `grover-9ba08ba0-key`.
-fn secret_name(run: &ServiceName, file: &str) -> Result<Name, CommandError> {
-    Name::new(&format!("{}-{}", run.name(), stem(file.as_ref())))
+fn secret_name(run: &ServiceName, file: &str) -> Result<SecretName, CommandError> {
+    SecretName::new(&format!("{}-{}", run.name(), stem(file.as_ref())))
         .map_err(|error| CommandError::caused_by(format!("cannot derive secret names for {run}"), &error))
 }
 

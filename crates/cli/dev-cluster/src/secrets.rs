@@ -6,13 +6,13 @@ use std::io::Read;
 use icefield_api::{SecretRequest, SecretValue};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use icefield_spec::{Name, Spec};
+use icefield_spec::{Name, SecretName, Spec};
 
 /// The start of the line about secrets that got random values. `dev --detach` looks for it in the log.
 pub const UNSET_SECRET_PREFIX: &str = "no value set for ";
 
 /// The namespace and the name of a secret.
-type Id = (Option<Name>, Name);
+type Id = (Option<Name>, SecretName);
 
 /// The secrets of a dev cluster that were given on the command line. All others get random values.
 #[derive(Debug, Clone, Default)]
@@ -30,15 +30,15 @@ impl DevSecrets {
                 || CommandError::new("--secret needs NAME=VALUE").hint("for example: --secret db-password=VALUE");
             let (id, value) = text.split_once('=').filter(|(_, value)| !value.is_empty()).ok_or_else(wrong)?;
             let (namespace, name) = id.rsplit_once('/').map_or((None, id), |(namespace, name)| (Some(namespace), name));
-            let named = |name: &str| Name::new(name).map_err(|error| CommandError::new(error.to_string()));
-            let id = (namespace.map(named).transpose()?, named(name)?);
+            let invalid = |error: icefield_spec::InvalidName| CommandError::new(error.to_string());
+            let id = (namespace.map(Name::new).transpose().map_err(invalid)?, name.parse().map_err(invalid)?);
             given.insert(id, SecretValue::from(value.as_bytes().to_vec()));
         }
         Ok(Self { given })
     }
 
     /// Adds values for the secrets without a namespace that were not given.
-    pub fn with_defaults(mut self, defaults: &BTreeMap<Name, SecretValue>) -> Self {
+    pub fn with_defaults(mut self, defaults: &BTreeMap<SecretName, SecretValue>) -> Self {
         for (name, value) in defaults {
             self.given.entry((None, name.clone())).or_insert_with(|| value.clone());
         }
@@ -78,7 +78,12 @@ impl DevSecrets {
     }
 }
 
-async fn set(client: &Client, namespace: Option<&Name>, name: &Name, value: SecretValue) -> Result<(), ClientError> {
+async fn set(
+    client: &Client,
+    namespace: Option<&Name>,
+    name: &SecretName,
+    value: SecretValue,
+) -> Result<(), ClientError> {
     let request = SecretRequest { name: name.clone(), namespace: namespace.cloned(), value };
     client.set_secret(&request).await.map(drop)
 }
@@ -99,9 +104,9 @@ mod tests {
         let parse = |text: &str| DevSecrets::parse(&[text.to_owned()]);
         let name = |text: &str| Name::new(text).unwrap();
         let given = parse("team/db-password=a=b").unwrap().given;
-        assert_eq!(given[&(Some(name("team")), name("db-password"))].reveal(), b"a=b");
-        assert_eq!(parse("key=x").unwrap().given[&(None, name("key"))].reveal(), b"x");
-        for bad in ["hunter2", "key=", "=hunter2", "Key=hunter2", "/key=hunter2"] {
+        assert_eq!(given[&(Some(name("team")), "db-password".parse().unwrap())].reveal(), b"a=b");
+        assert_eq!(parse("key=x").unwrap().given[&(None, "key".parse().unwrap())].reveal(), b"x");
+        for bad in ["hunter2", "key=", "=hunter2", "-key=hunter2", "/key=hunter2"] {
             assert!(!parse(bad).unwrap_err().text().contains("hunter2"), "{bad}");
         }
     }

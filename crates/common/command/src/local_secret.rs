@@ -2,7 +2,7 @@
 
 use std::os::unix::ffi::OsStringExt as _;
 
-use icefield_spec::Name;
+use icefield_spec::SecretName;
 
 use crate::CommandError;
 use crate::environment::variable;
@@ -12,12 +12,12 @@ use crate::token_argument::token_or_file;
 const MAX_SIZE: u64 = 1 << 20;
 
 /// Returns the name of the variable with a secret's value.
-pub fn secret_variable(name: &Name) -> String {
-    format!("ICEFIELD_SECRET_{}", name.as_str().replace('-', "_").to_uppercase())
+pub fn secret_variable(name: &SecretName) -> String {
+    format!("ICEFIELD_SECRET_{}", name.to_env_name())
 }
 
 /// Reads a secret that is a token, without whitespace around it.
-pub fn local_secret(name: &Name) -> Result<String, CommandError> {
+pub fn local_secret(name: &SecretName) -> Result<String, CommandError> {
     let value = variable(&secret_variable(name)).ok_or_else(|| {
         CommandError::new(format!("the secret {name} has no value on this computer"))
             .hint(format!("set {} to the value, or to @FILE", secret_variable(name)))
@@ -26,7 +26,7 @@ pub fn local_secret(name: &Name) -> Result<String, CommandError> {
 }
 
 /// Reads a secret verbatim. Returns `None` if its variable is not set.
-pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> {
+pub fn local_secret_bytes(name: &SecretName) -> Result<Option<Vec<u8>>, CommandError> {
     let Some(value) = variable(&secret_variable(name)) else { return Ok(None) };
     let Some(path) = value.to_str().and_then(|text| text.strip_prefix('@')) else { return Ok(Some(value.into_vec())) };
     let mut bytes = Vec::new();

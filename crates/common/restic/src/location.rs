@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_api::SecretValue;
-use icefield_spec::{BackupTarget, Name};
+use icefield_spec::{BackupTarget, SecretName};
 
 use crate::{ResticError, ResticErrorKind};
 
@@ -54,9 +54,13 @@ impl Location {
     ///
     /// # Errors
     /// A secret is missing or empty, or the target is a node.
-    pub fn of(target: &BackupTarget, id: &str, secrets: &BTreeMap<Name, SecretValue>) -> Result<Self, ResticError> {
+    pub fn of(
+        target: &BackupTarget,
+        id: &str,
+        secrets: &BTreeMap<SecretName, SecretValue>,
+    ) -> Result<Self, ResticError> {
         // With empty keys, restic would use the cloud machine's own credentials.
-        let secret = |name: &Name| match secrets.get(name).and_then(SecretValue::text).map(str::trim) {
+        let secret = |name: &SecretName| match secrets.get(name).and_then(SecretValue::text).map(str::trim) {
             None | Some("") => {
                 Err(ResticError::new(ResticErrorKind::Denied, format!("the secret {name} is missing, empty or binary")))
             }

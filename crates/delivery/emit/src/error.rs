@@ -1,6 +1,6 @@
 use icefield_placement::ReplicaId;
 use icefield_spec::template::TemplateError;
-use icefield_spec::{InvalidAttributePath, InvalidReference, Name, ServiceName, ServiceRef};
+use icefield_spec::{InvalidAttributePath, InvalidReference, Name, SecretName, ServiceName, ServiceRef};
 
 use crate::Target;
 
@@ -71,7 +71,7 @@ pub enum EmitError {
         /// The path of the config file.
         file: String,
         /// The name of the referenced secret.
-        secret: Name,
+        secret: SecretName,
     },
     /// This kind of service cannot have files.
     #[error("service {service} of kind {kind} does not support files; define {file:?} in its modules")]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_spec::{Base, Bytes, Cpu, Host, Machine, Name, NixModule, Pool, Spec};
+use icefield_spec::{Base, Bytes, Cpu, Host, Machine, Name, NixModule, Pool, SecretName, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::{InfraError, Infrastructure, Subject};
@@ -44,7 +44,7 @@ pub enum KubernetesRole {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerCredentials {
     /// The secret with a bootstrap token.
-    pub token: Name,
+    pub token: SecretName,
     /// The hash of the CA's public key: `sha256:` and 64 hexadecimal digits.
     pub ca_hash: String,
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, SecretName, ServiceName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ pub enum Target {
     /// The list of a pool's machines.
     AllMachines(Name),
     /// A secret on the operator's workstation.
-    Secret(Name),
+    Secret(SecretName),
     /// The number of a service's fixed port.
     Port(ServiceName, Name),
 }

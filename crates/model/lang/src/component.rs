@@ -2,8 +2,8 @@ use icefield_infra::{CloudMachine, KubernetesRole, Wsl};
 use icefield_spec::{
     Acme, Affinity, AlertReceiver, BackupPolicy, BackupTarget, Balance, Condition, ConfigFile, ContainerMount,
     Dependency, DnsProvider, Dump, Health, HttpEndpoint, Image, Name, NixModule, Package, Port, Prefer,
-    ProcessSettings, RestartPolicy, Retention, RouteAction, RouteAuth, Run, Schedule, SinkTarget, Spread, StopSignal,
-    StopTarget, TimeSync, Update, Volume,
+    ProcessSettings, RestartPolicy, Retention, RouteAction, RouteAuth, Run, Schedule, SecretName, SinkTarget, Spread,
+    StopSignal, StopTarget, TimeSync, Update, Volume,
 };
 
 use crate::functions::route::AnyRoute;
@@ -36,7 +36,7 @@ pub(crate) enum Component {
     Balance(Balance),
     Schedule(Schedule),
     Dependency(Dependency),
-    Secret(Name),
+    Secret(SecretName),
     FormattedSecret(icefield_spec::SecretVariable),
     Template(String),
     File(String, Box<ConfigFile>),

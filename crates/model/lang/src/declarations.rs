@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use icefield_spec::{
-    BackupPolicy, Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota, Service, ServiceName, Spec,
+    BackupPolicy, Base, Job, LogSink, Millis, Name, Node, Policy, Pool, Quota, SecretName, Service, ServiceName, Spec,
 };
 
 use crate::call::Call;
@@ -33,7 +33,7 @@ pub(crate) struct Declarations {
     /// The calls that declared the rules of each service, in their order.
     pub(crate) rule_origins: HashMap<ServiceName, Vec<Origin>>,
     /// The names that a call to `secret()` asks to generate.
-    pub(crate) generated_secrets: BTreeSet<Name>,
+    pub(crate) generated_secrets: BTreeSet<SecretName>,
     /// The argument `backup` of each `bind()` that has one, by the key of its volume.
     pub(crate) bind_backups: BTreeMap<Name, crate::component::BackupSetting>,
     /// The declarations that are not part of the spec.

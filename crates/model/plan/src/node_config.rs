@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use icefield_placement::ReplicaId;
 use icefield_spec::{
-    ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, RebootPolicy, Revision, SecretVersion,
-    ServiceName, ServiceRef, Size, StorePath, Timestamp, Unit,
+    ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, RebootPolicy, Revision, SecretName,
+    SecretVersion, ServiceName, ServiceRef, Size, StorePath, Timestamp, Unit,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,7 @@ pub struct PlannedGateway {
     pub on_demand: BTreeMap<ServiceName, icefield_spec::Millis>,
     /// The latest version of each existing secret it uses, including the one with ACME certificates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secrets: BTreeMap<Name, SecretVersion>,
+    pub secrets: BTreeMap<SecretName, SecretVersion>,
 }
 
 /// A NixOS system that a node must run, and the conditions for switching to it.
@@ -162,7 +162,7 @@ pub struct PlannedReplica {
 }
 
 /// Versions of secrets, by the secrets' names.
-pub type SecretVersions = BTreeMap<Name, BTreeSet<SecretVersion>>;
+pub type SecretVersions = BTreeMap<SecretName, BTreeSet<SecretVersion>>;
 
 fn is_zero(number: &u64) -> bool {
     *number == 0

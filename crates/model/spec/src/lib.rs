@@ -40,6 +40,7 @@ pub use names::name::{InvalidName, Name};
 pub use names::qualified::DuplicateName;
 pub use names::replica_index::ReplicaIndex;
 pub use names::revision::Revision;
+pub use names::secret_name::SecretName;
 pub use names::secret_version::SecretVersion;
 pub use names::service_name::ServiceName;
 pub use names::service_pattern::ServicePattern;
@@ -129,6 +130,6 @@ pub const GIT_HOST_KEY: &str = "icefield-git-host-key";
 pub const SSO_CLIENT_SECRET: &str = "icefield-sso-client-secret";
 
 /// Returns true if the secret with this name and no namespace belongs to the servers. No declaration can use it.
-pub fn is_reserved_secret(name: &Name) -> bool {
+pub fn is_reserved_secret(name: &SecretName) -> bool {
     *name == GIT_HOST_KEY || *name == SSO_CLIENT_SECRET || name.as_str().starts_with(Acme::SECRET)
 }

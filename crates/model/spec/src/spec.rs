@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BackupPolicy, Base, ClusterNetwork, FleetNode, Ingress, Job, LogSink, Machine, Mesh, Millis, Name, Node, Objective,
-    Policy, Pool, Problem, Problems, PushPolicy, Quota, Revision, Service, ServiceName, StackName, Telemetry,
+    Policy, Pool, Problem, Problems, PushPolicy, Quota, Revision, SecretName, Service, ServiceName, StackName,
+    Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -85,7 +86,7 @@ impl Spec {
     }
 
     /// Returns the secrets that the cluster is to generate: the service or job that asks, its namespace, and the secret's name.
-    pub fn generated_secrets(&self) -> impl Iterator<Item = (&ServiceName, Option<&Name>, &Name)> {
+    pub fn generated_secrets(&self) -> impl Iterator<Item = (&ServiceName, Option<&Name>, &SecretName)> {
         let services = self.services.iter().map(|(user, own)| (user, &own.namespace, &own.generated_secrets));
         let jobs = self.jobs.iter().map(|(user, own)| (user, &own.namespace, &own.generated_secrets));
         services

@@ -24,7 +24,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FileContent, Name, Problem, Problems, ReplicaContext, ReplicaIndex, SecretVersion, ServiceRef, Spec, Unit,
+    FileContent, Name, Problem, Problems, ReplicaContext, ReplicaIndex, SecretName, SecretVersion, ServiceRef, Spec,
+    Unit,
 };
 
 /// Something that a template refers to.
@@ -38,10 +39,10 @@ pub enum Reference {
     /// An environment variable of the replica.
     Env(String),
     /// A secret.
-    Secret(Name),
+    Secret(SecretName),
     /// The versions of a secret that are in use. They change without a new revision.
     #[serde(rename = "secret_versions")]
-    SecretVersions(Name),
+    SecretVersions(SecretName),
     /// A port of another service's replicas.
     Endpoints {
         /// The service whose endpoints the template references.
@@ -77,9 +78,9 @@ pub struct TemplateData {
     /// The replica's environment variables, without secrets.
     pub env: BTreeMap<String, String>,
     /// The values of secrets.
-    pub secrets: BTreeMap<Name, String>,
+    pub secrets: BTreeMap<SecretName, String>,
     /// The values of the versions in use of secrets.
-    pub secret_versions: BTreeMap<Name, BTreeMap<SecretVersion, String>>,
+    pub secret_versions: BTreeMap<SecretName, BTreeMap<SecretVersion, String>>,
     /// The replicas of other services.
     pub endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
 }

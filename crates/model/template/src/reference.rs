@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use icefield_spec::template::{Reference, STRING_VARIABLES, TemplateError};
-use icefield_spec::{Name, ServiceName, nearest};
+use icefield_spec::{Name, SecretName, ServiceName, nearest};
 
 use super::nesting::check_nesting;
 use super::{NAME, RAW_HINT, convert_error, environment};
@@ -75,13 +75,19 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
         ["index"] => Ok(None),
         [text] if STRING_VARIABLES.contains(&text) => Ok(None),
         ["env", variable] => Ok(Some(Reference::Env(variable.to_owned()))),
-        [kind @ ("endpoint" | "ports" | "volumes" | "secrets" | "secret_versions"), text] => match (kind, name(text)) {
-            ("endpoint" | "ports", Some(port)) => Ok(Some(Reference::Port(port))),
+        [kind @ ("endpoint" | "ports" | "volumes"), text] => match (kind, name(text)) {
             ("volumes", Some(volume)) => Ok(Some(Reference::Volume(volume))),
-            ("secret_versions", Some(secret)) => Ok(Some(Reference::SecretVersions(secret))),
-            (_, Some(secret)) => Ok(Some(Reference::Secret(secret))),
+            (_, Some(port)) => Ok(Some(Reference::Port(port))),
             (_, None) => fail(format!("invalid name \"{text}\""), None),
         },
+        // `db_password` stands for a DNS label, and `DB_PASSWORD` for itself.
+        [kind @ ("secrets" | "secret_versions"), text] => {
+            match (kind, SecretName::new(name(text).as_ref().map_or(text, Name::as_str))) {
+                ("secrets", Ok(secret)) => Ok(Some(Reference::Secret(secret))),
+                (_, Ok(secret)) => Ok(Some(Reference::SecretVersions(secret))),
+                (_, Err(_)) => fail(format!("invalid name \"{text}\""), None),
+            }
+        }
         ["endpoints", service, port] => match (name(service), name(port)) {
             (Some(service), Some(port)) => Ok(Some(Reference::Endpoints { service: service.into(), port })),
             _ => fail(format!("\"{dotted}\" contains an invalid name"), None),

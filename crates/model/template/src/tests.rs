@@ -26,9 +26,9 @@ fn data() -> TemplateData {
         ports: BTreeMap::from([(name("raft-rpc"), 7001)]),
         volumes: BTreeMap::from([(name("data"), "/v/data".into())]),
         env: BTreeMap::from([("MODE".into(), "fast".into())]),
-        secrets: BTreeMap::from([(name("db-password"), "hunter2".into())]),
+        secrets: BTreeMap::from([("db-password".parse().unwrap(), "hunter2".into())]),
         secret_versions: BTreeMap::from([(
-            name("key"),
+            "key".parse().unwrap(),
             [(9, "old"), (10, "new")]
                 .map(|(number, text)| (icefield_spec::SecretVersion::new(number), text.into()))
                 .into(),
@@ -61,7 +61,7 @@ fn renders_all_that_a_replica_has() {
 fn the_versions_of_a_secret_are_listed_oldest_first() {
     let template = "{{ secret_versions.key | tojson }}";
     assert_eq!(render(template, &data()).unwrap(), r#"[{"version":9,"value":"old"},{"version":10,"value":"new"}]"#);
-    assert_eq!(references(template).unwrap(), [Reference::SecretVersions(name("key"))]);
+    assert_eq!(references(template).unwrap(), [Reference::SecretVersions("key".parse().unwrap())]);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn services_of_other_namespaces_are_below_the_name_of_the_namespace() {
 fn references_are_found_statically_even_in_dead_branches() {
     let template = "{% if index > 100 %}{{ secrets.key }}{% else %}{{ ports.http }}{% endif %}{% set a = 1 %}{{ a }}";
     let found = references(template).unwrap();
-    assert_eq!(found, [Reference::Port(name("http")), Reference::Secret(name("key"))]);
+    assert_eq!(found, [Reference::Port(name("http")), Reference::Secret("key".parse().unwrap())]);
 }
 
 #[test]

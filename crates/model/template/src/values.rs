@@ -32,8 +32,8 @@ fn versions(all: &BTreeMap<SecretVersion, String>) -> Value {
 }
 
 /// Returns a map in which every `-` of a name is written as `_`.
-fn map<T>(entries: &BTreeMap<Name, T>, value: impl Fn(&T) -> Value) -> Value {
-    Value::from_iter(entries.iter().map(|(name, entry)| (name.as_str().replace('-', "_"), value(entry))))
+fn map<T>(entries: &BTreeMap<impl AsRef<str>, T>, value: impl Fn(&T) -> Value) -> Value {
+    Value::from_iter(entries.iter().map(|(name, entry)| (name.as_ref().replace('-', "_"), value(entry))))
 }
 
 /// Returns the map of `endpoints`: from each service to its endpoints, and from each namespace to its services.

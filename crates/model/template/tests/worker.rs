@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
-use icefield_spec::{Name, ReplicaIndex, Spec};
+use icefield_spec::{ReplicaIndex, SecretName, Spec};
 use icefield_worker::{Limits, TemplateWorker, WorkerError, run_worker};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
@@ -54,7 +54,7 @@ fn worker() -> TemplateWorker {
 }
 
 fn data() -> TemplateData {
-    let secret = (Name::new("key").unwrap(), "hunter2".to_owned());
+    let secret = (SecretName::new("key").unwrap(), "hunter2".to_owned());
     TemplateData { index: ReplicaIndex::new(3), secrets: BTreeMap::from([secret]), ..TemplateData::default() }
 }
 
@@ -121,7 +121,7 @@ fn submitted_references_are_replaced() {
     forged["services"]["web"]["unit"]["files"]["f0"]["content"]["references"] = json!([{"secret": "other"}]);
     let mut forged: Spec = serde_json::from_value(forged).unwrap();
     assert!(worker().check(&mut forged).is_empty());
-    assert_eq!(forged.services["web"].unit.secret_names(), [Name::new("key").unwrap()].into());
+    assert_eq!(forged.services["web"].unit.secret_names(), [SecretName::new("key").unwrap()].into());
 }
 
 fn a_spec_without_templates_needs_no_process() {

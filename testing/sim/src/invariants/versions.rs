@@ -7,7 +7,7 @@ use std::sync::Arc;
 use icefield_cluster::State;
 use icefield_cluster::state::SecretId;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, SecretVersion, ServiceName, Unit};
+use icefield_spec::{SecretName, SecretVersion, ServiceName, Unit};
 
 use crate::declare::skeleton;
 
@@ -67,7 +67,7 @@ pub(crate) fn check_values(
 }
 
 /// Returns the newest version of a secret and its value, which is not encrypted in the simulation.
-fn newest<'s>(state: &'s State, secret: &Name) -> Option<(SecretVersion, &'s str)> {
+fn newest<'s>(state: &'s State, secret: &SecretName) -> Option<(SecretVersion, &'s str)> {
     let (number, version) = state.secrets.newest(&SecretId { namespace: None, name: secret.clone() })?;
     Some((number, version.sealed.value.as_str()))
 }

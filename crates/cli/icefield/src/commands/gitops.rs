@@ -8,7 +8,7 @@ use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, UNFINISHED};
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
-use icefield_spec::{Millis, Name, Revision, StackName};
+use icefield_spec::{Millis, Revision, SecretName, StackName};
 
 use crate::args::{ClusterArgs, JsonArgs, StackArgs};
 use crate::source::variables;
@@ -44,7 +44,7 @@ pub(crate) struct GitopsArgs {
     signer: Vec<PathBuf>,
     /// The secret with USER:PASSWORD or a private SSH key for the repository, in the namespace of the stack's team
     #[arg(long, value_name = "SECRET", requires = "url")]
-    credentials: Option<Name>,
+    credentials: Option<SecretName>,
     /// Push the cluster's own changes (image digests, replica counts) to this branch for review
     #[arg(long, value_name = "BRANCH", requires = "url")]
     review: Option<BranchName>,

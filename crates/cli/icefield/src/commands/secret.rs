@@ -6,7 +6,7 @@ use icefield_api::operations::GetCaller;
 use icefield_api::{SecretRequest, SecretValue};
 use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, SecretName, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::{connect, output, render};
@@ -28,7 +28,7 @@ enum SecretCommand {
     /// The new value is rolled out to the services that use it, following their update policy, and is rolled back on failure.
     Set {
         /// The secret's name
-        name: Name,
+        name: SecretName,
         /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
@@ -44,7 +44,7 @@ enum SecretCommand {
     /// Removes a secret that no service uses
     Remove {
         /// The secret's name
-        name: Name,
+        name: SecretName,
         /// The secret's namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,

@@ -14,13 +14,13 @@ use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::{
     ComposeConversion, ComposeOptions, FILE_NAMES, ProjectFiles as _, SecretSource, convert,
 };
-use icefield_spec::{Name, StackName};
+use icefield_spec::{SecretName, StackName};
 
 pub(crate) use self::files::ComposeDirectory;
 pub(crate) use self::stack::{Prerequisites, default_stack, initial_fleet};
 
 /// The values of a project's secrets, by name.
-pub(crate) type ProjectSecrets = BTreeMap<Name, SecretValue>;
+pub(crate) type ProjectSecrets = BTreeMap<SecretName, SecretValue>;
 
 const HEADING: &str = "Compose projects";
 
@@ -161,7 +161,7 @@ pub(crate) fn read_secrets(
                 files.read_bytes(path, SecretValue::MAX_BYTES).map_err(|error| failed(&error))?
             }
         };
-        secrets.insert(Name::new(name).map_err(|error| failed(&error))?, bytes.into());
+        secrets.insert(SecretName::new(name).map_err(|error| failed(&error))?, bytes.into());
     }
     Ok(secrets)
 }

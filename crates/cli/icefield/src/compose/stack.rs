@@ -4,7 +4,7 @@ use icefield_api::{ApplyRequest, PlanReport, SecretRequest};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_compose::starlark::quote;
-use icefield_spec::{Name, Spec, StackName};
+use icefield_spec::{Name, SecretName, Spec, StackName};
 
 use super::ProjectSecrets;
 use crate::args::ClusterArgs;
@@ -30,7 +30,7 @@ impl Prerequisites {
             text += &format!("The new cluster gets the name {} and the nodes {}.\n", fleet.cluster, nodes.join(", "));
         }
         if !self.secrets.is_empty() {
-            let names: Vec<_> = self.secrets.keys().map(Name::as_str).collect();
+            let names: Vec<_> = self.secrets.keys().map(SecretName::as_str).collect();
             text += &format!("These secrets get the project's values: {}.\n", names.join(", "));
         }
         text
@@ -77,8 +77,9 @@ impl Prerequisites {
             return Ok(false);
         }
         let stored = client.secrets().await?.secrets;
-        let is_stored = |name: &Name| stored.iter().any(|one| one.name == *name && one.namespace == self.namespace);
-        let new: Vec<&Name> = self.secrets.keys().filter(|name| !is_stored(name)).collect();
+        let is_stored =
+            |name: &SecretName| stored.iter().any(|one| one.name == *name && one.namespace == self.namespace);
+        let new: Vec<&SecretName> = self.secrets.keys().filter(|name| !is_stored(name)).collect();
         let services = spec.services.values_mut().map(|service| &mut service.unit);
         for unit in services.chain(spec.jobs.values_mut().map(|job| &mut job.unit)) {
             unit.files.retain(|_, file| !file.secrets().iter().any(|name| new.contains(&name)));

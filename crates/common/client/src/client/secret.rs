@@ -4,7 +4,7 @@ use icefield_api::operations::{
 use icefield_api::{
     Done, NodeSecrets, RegistryLogin, RegistryLoginRequest, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
 };
-use icefield_spec::Name;
+use icefield_spec::{Name, SecretName};
 
 use super::{Client, ClientError};
 
@@ -28,7 +28,7 @@ impl Client {
     /// Removes a secret; with `force` even if services use it.
     pub async fn remove_secret(
         &self,
-        name: &Name,
+        name: &SecretName,
         namespace: Option<&Name>,
         force: bool,
     ) -> Result<SecretList, ClientError> {

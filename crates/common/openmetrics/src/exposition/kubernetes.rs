@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use icefield_api::{NodeState, NodeStatus, ReplicaState, ReplicaStatus, ServiceStatus, Status};
-use icefield_spec::{Name, Service, Size, Spec};
+use icefield_spec::{Name, SecretName, Service, Size, Spec};
 
 use super::{Exposition, Family, image_of, pod_name};
 use crate::namespace_of;
@@ -55,7 +55,7 @@ pub fn expose_kubernetes(
     out: &mut Exposition<'_>,
     spec: &Spec,
     status: &Status,
-    secrets: &[(Option<Name>, Name)],
+    secrets: &[(Option<Name>, SecretName)],
 ) -> fmt::Result {
     let nodes: BTreeMap<&Name, &NodeStatus> = status.nodes.iter().map(|node| (&node.name, node)).collect();
     let services: Vec<_> =

@@ -10,7 +10,7 @@ use hyper::Request;
 use hyper::header::USER_AGENT;
 use icefield_client::{read_body, send_untrusted};
 use icefield_cluster::state::SecretId;
-use icefield_spec::{Acme, Name};
+use icefield_spec::{Acme, SecretName};
 use instant_acme::{Account, BodyWrapper, BytesResponse, HttpClient, NewAccount};
 use tokio::sync::Mutex;
 
@@ -28,7 +28,7 @@ pub(super) struct AcmeAccounts(Mutex<()>);
 impl AcmeAccounts {
     /// Returns the account for a CA and a contact address, and registers one if there is none.
     pub(super) async fn get(&self, app: &App, acme: &Acme) -> Result<Account, AcmeError> {
-        let name = Name::new(Acme::SECRET).map_err(ExternalError::other)?;
+        let name = SecretName::new(Acme::SECRET).map_err(ExternalError::other)?;
         let key = format!("{} {}", acme.directory, acme.email);
         // New clients read the CA bundle again, so a private CA's root needs no restart.
         let transport = Transport(Arc::new(ExternalClients::new(&app.extras.authorities)));

@@ -21,7 +21,7 @@ use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_cluster::State;
 use icefield_cluster::observe::FindingSource;
 use icefield_raft::{Leader, blocking};
-use icefield_spec::{Millis, Name, Timestamp};
+use icefield_spec::{Millis, SecretName, Timestamp};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
@@ -78,7 +78,7 @@ struct OrderScheduler {
     issuer: Arc<CertificateIssuer>,
     tasks: JoinSet<()>,
     /// The team and the task of each running order, by its secret.
-    running: BTreeMap<Name, (Option<String>, AbortHandle)>,
+    running: BTreeMap<SecretName, (Option<String>, AbortHandle)>,
     budgets: OrderBudgets,
 }
 

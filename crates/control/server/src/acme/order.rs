@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{Condition, ConditionKind, EventKind, Line, Severity};
-use icefield_spec::Name;
+use icefield_spec::SecretName;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -82,7 +82,7 @@ impl CertificateIssuer {
     }
 
     /// Retries until the record is stored. Giving up would repeat the order without any backoff.
-    async fn store(&self, secret: &Name, record: &CertificateRecord) {
+    async fn store(&self, secret: &SecretName, record: &CertificateRecord) {
         while let Err(error) = record::store(&self.app, secret, record).await {
             *self.storage_error.lock() = Some(error.to_string());
             sleep(STORE_RETRY_DELAY).await;

@@ -7,7 +7,7 @@ use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::covering_names;
-use icefield_spec::{Acme, Gateway, Name, Revision, RouteRejection, ServiceName, ServiceRoute, Timestamp};
+use icefield_spec::{Acme, Gateway, Revision, RouteRejection, SecretName, ServiceName, ServiceRoute, Timestamp};
 
 use super::record::CertificateRecord;
 
@@ -18,14 +18,14 @@ pub(super) struct CertificatePlan {
     /// The certificates that the routes need, in the order in which they are due.
     pub(super) wanted: Vec<WantedCertificate>,
     /// The secrets to delete.
-    pub(super) obsolete: Vec<Name>,
+    pub(super) obsolete: Vec<SecretName>,
 }
 
 /// A certificate that a gateway needs.
 pub(super) struct WantedCertificate {
     pub(super) gateway: ServiceName,
     pub(super) acme: Acme,
-    pub(super) secret: Name,
+    pub(super) secret: SecretName,
     pub(super) record: CertificateRecord,
     /// The team whose route has exactly this name; `None` for the operator.
     pub(super) team: Option<String>,
@@ -37,14 +37,15 @@ pub(super) struct WantedCertificate {
 
 impl CertificatePlan {
     /// Returns `None` without a spec, and for a standby, whose failed orders would use up the original's rate limits.
-    pub(super) fn of(state: &State, records: &BTreeMap<Name, CertificateRecord>, now: Timestamp) -> Option<Self> {
+    pub(super) fn of(state: &State, records: &BTreeMap<SecretName, CertificateRecord>, now: Timestamp) -> Option<Self> {
         let spec = state.spec_unless_standby()?;
         let mut wanted = Vec::new();
         let mut used = BTreeSet::new();
         for (name, gateway) in spec.gateways() {
             let Some(acme) = gateway.acme() else { continue };
-            let version =
-                |secret: &Name| Some(state.secrets.newest(&SecretId { namespace: None, name: secret.clone() })?.0);
+            let version = |secret: &SecretName| {
+                Some(state.secrets.newest(&SecretId { namespace: None, name: secret.clone() })?.0)
+            };
             let credentials: Vec<_> = gateway.dns_secrets().map(version).collect();
             let service_routes = if spec.shared_gateway() == Some(name) { spec.ingress.routes.as_slice() } else { &[] };
             for (host, routes) in routes_by_certificate(gateway, service_routes) {
@@ -77,7 +78,7 @@ impl CertificatePlan {
 }
 
 /// Returns the unused secrets that are not worth keeping, given the expiry times of their certificates.
-fn obsolete(mut unused: Vec<(&Name, Option<Timestamp>)>, now: Timestamp) -> Vec<Name> {
+fn obsolete(mut unused: Vec<(&SecretName, Option<Timestamp>)>, now: Timestamp) -> Vec<SecretName> {
     unused.sort_by_key(|(_, expires)| Reverse(*expires));
     let valid = unused.partition_point(|(_, expires)| *expires > Some(now));
     unused.into_iter().skip(valid.min(MAX_UNUSED)).map(|(secret, _)| secret.clone()).collect()
@@ -209,7 +210,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_valid_certificates_are_kept_without_a_route() {
-        let names: Vec<Name> = (0..103).map(|index| Name::new(&format!("s{index}")).unwrap()).collect();
+        let names: Vec<SecretName> = (0..103).map(|index| SecretName::new(&format!("s{index}")).unwrap()).collect();
         let expiries = std::iter::once(None).chain((1..103).map(|at| Some(Timestamp::from_millis(at))));
         let unused: Vec<_> = names.iter().zip(expiries).collect();
         assert_eq!(obsolete(unused.clone(), Timestamp::EPOCH), [2, 1, 0].map(|index| names[index].clone()));

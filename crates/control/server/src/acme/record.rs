@@ -6,7 +6,7 @@ use icefield_api::{Line, SecretValue};
 use icefield_cluster::state::{SecretId, SecretStep};
 use icefield_cluster::{Command, State};
 use icefield_pki::SiteCertificate;
-use icefield_spec::{Acme, AcmeHost, Millis, Name, Revision, Timestamp};
+use icefield_spec::{Acme, AcmeHost, Millis, Revision, SecretName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::AcmeError;
@@ -84,15 +84,19 @@ impl OrderFailure {
 }
 
 /// Returns the records of all gateways by their secrets; `None` if this server cannot decrypt them.
-pub(super) fn load_all(app: &App, state: &State) -> Option<BTreeMap<Name, CertificateRecord>> {
+pub(super) fn load_all(app: &App, state: &State) -> Option<BTreeMap<SecretName, CertificateRecord>> {
     let secrets = state.secrets.with_prefix(&format!("{}-", Acme::SECRET));
     load(app, state, secrets.into_iter().map(|id| id.name.clone()).collect())
 }
 
 /// Returns the records in those of `secrets` that exist; `None` if this server cannot decrypt them.
-pub(super) fn load(app: &App, state: &State, secrets: BTreeSet<Name>) -> Option<BTreeMap<Name, CertificateRecord>> {
+pub(super) fn load(
+    app: &App,
+    state: &State,
+    secrets: BTreeSet<SecretName>,
+) -> Option<BTreeMap<SecretName, CertificateRecord>> {
     let key = app.vault.cluster_key(state).ok()?;
-    let decrypt = |name: Name| {
+    let decrypt = |name: SecretName| {
         let id = SecretId { namespace: None, name };
         let value = key.as_ref()?.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
         Some((id.name, serde_json::from_slice(value.reveal()).ok()?))
@@ -100,12 +104,12 @@ pub(super) fn load(app: &App, state: &State, secrets: BTreeSet<Name>) -> Option<
     Some(secrets.into_iter().filter_map(decrypt).collect())
 }
 
-pub(super) async fn store(app: &App, secret: &Name, value: &impl Serialize) -> Result<(), AcmeError> {
+pub(super) async fn store(app: &App, secret: &SecretName, value: &impl Serialize) -> Result<(), AcmeError> {
     let value = SecretValue::from(serde_json::to_vec(value)?);
     Ok(set_own_secret(app, secret.clone(), &value, "acme").await?)
 }
 
-pub(super) async fn remove(app: &App, secret: Name) -> Result<(), AcmeError> {
+pub(super) async fn remove(app: &App, secret: SecretName) -> Result<(), AcmeError> {
     let step = SecretStep::Remove { id: SecretId { namespace: None, name: secret }, force: true };
     app.group.propose(Command::Secret { at: app.clock.now(), step }).await.map_err(ApiError::from)?;
     Ok(())

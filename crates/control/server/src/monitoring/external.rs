@@ -8,7 +8,7 @@ use icefield_api::SecretValue;
 use icefield_cache::public_config;
 use icefield_client::{Http, HttpOptions, read_body, send_untrusted};
 use icefield_cluster::state::SecretId;
-use icefield_spec::{HttpEndpoint, Name};
+use icefield_spec::{HttpEndpoint, SecretName};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
@@ -29,7 +29,7 @@ pub(crate) enum ExternalError {
     #[error("unexpected response")]
     Unexpected,
     #[error("secret {0} is missing or invalid; set it with `icefield secret set {0}`")]
-    Secret(Name),
+    Secret(SecretName),
     #[error("{0}")]
     Other(String),
 }
@@ -130,7 +130,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> R
 }
 
 /// Returns the newest value of a secret without a namespace.
-pub(crate) async fn secret(app: &App, name: &Name) -> Result<SecretValue, ExternalError> {
+pub(crate) async fn secret(app: &App, name: &SecretName) -> Result<SecretValue, ExternalError> {
     let state = app.group.state().await;
     let id = SecretId { namespace: None, name: name.clone() };
     let open = || app.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();

@@ -13,7 +13,7 @@ use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::ClusterKey;
-use icefield_spec::{Gateway, GatewayTls, Name, ServiceName, Timestamp};
+use icefield_spec::{Gateway, GatewayTls, Name, SecretName, ServiceName, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::set_findings;
@@ -132,7 +132,7 @@ pub(crate) fn secret_certificates(
     gateway: &Gateway,
 ) -> Vec<(String, String)> {
     let namespace = state.spec.as_ref().and_then(|spec| spec.services.get(name)?.namespace.clone());
-    let open = |secret: &Name| {
+    let open = |secret: &SecretName| {
         let id = SecretId { namespace: namespace.clone(), name: secret.clone() };
         let value = key.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
         Some(String::from_utf8_lossy(value.reveal()).into_owned())

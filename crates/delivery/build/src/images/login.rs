@@ -2,12 +2,12 @@ use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
 use icefield_command::environment::runtime;
-use icefield_spec::Name;
+use icefield_spec::{Name, SecretName};
 
 use super::ImageSources;
 
 /// The name and namespace of an image pull secret.
-pub(super) type LoginSecret<'a> = (&'a Name, Option<&'a Name>);
+pub(super) type LoginSecret<'a> = (&'a SecretName, Option<&'a Name>);
 
 /// Returns registry credentials: from the service's pull secret if a cluster is available, otherwise from the user's auth files.
 pub(super) fn find(

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use icefield_plan::Endpoint;
-use icefield_spec::{Gateway, GatewayTls, IpRange, IpRules, Millis, Name, Port, RouteAuth, ServiceName, Spec};
+use icefield_spec::{
+    Gateway, GatewayTls, IpRange, IpRules, Millis, Name, Port, RouteAuth, SecretName, ServiceName, Spec,
+};
 use serde_json::{Value, json};
 
 /// The name of the cluster by which Envoy reaches the xDS server.
@@ -134,7 +136,7 @@ impl EnvoyGateway<'_> {
 }
 
 /// Returns the path of a secret, from Envoy's working directory. The cluster gives its secrets only to its nodes.
-fn secret_file(secret: &Name) -> String {
+fn secret_file(secret: &SecretName) -> String {
     format!("secrets/{secret}")
 }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{ImageReference, Name};
+use icefield_spec::{ImageReference, Name, SecretName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::{SCHEMA, SecretValue};
 #[serde(deny_unknown_fields)]
 pub struct RegistryLoginRequest {
     /// The pull secret, in the format of Docker's `config.json`.
-    pub secret: Name,
+    pub secret: SecretName,
     /// The secret's namespace, if it has one.
     #[serde(default)]
     pub namespace: Option<Name>,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use icefield_spec::{Name, SecretVersion, ServiceName, Timestamp};
+use icefield_spec::{Name, SecretName, SecretVersion, ServiceName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
@@ -75,7 +75,7 @@ impl JsonSchema for SecretValue {
 #[serde(deny_unknown_fields)]
 pub struct SecretRequest {
     /// The secret's name.
-    pub name: Name,
+    pub name: SecretName,
     /// The namespace whose services may use the secret; without one, it is for services without a namespace.
     #[serde(default)]
     pub namespace: Option<Name>,
@@ -103,7 +103,7 @@ pub struct SecretResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretStatus {
     /// The secret's name.
-    pub name: Name,
+    pub name: SecretName,
     /// The namespace whose services may use the secret.
     pub namespace: Option<Name>,
     /// The latest version.

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Millis, Name, Revision, StackName, Timestamp};
+use icefield_spec::{Millis, Name, Revision, SecretName, StackName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct GitopsSource {
     pub signers: Vec<String>,
     /// The secret with `USER:PASSWORD` or a private SSH key for the repository. It is in the namespace of the stack's team.
     #[serde(default)]
-    pub credentials: Option<Name>,
+    pub credentials: Option<SecretName>,
     /// The branch to which changes made in the cluster are pushed for review.
     #[serde(default)]
     pub review: Option<BranchName>,

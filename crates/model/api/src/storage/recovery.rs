@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_spec::{BackupTarget, Name, Timestamp};
+use icefield_spec::{BackupTarget, SecretName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct RepositoryCredentials {
     /// The repository's password.
     pub password: SecretValue,
     /// The secrets that the repository's target names. Only admins and nodes get them.
-    pub secrets: BTreeMap<Name, SecretValue>,
+    pub secrets: BTreeMap<SecretName, SecretValue>,
 }
 
 /// A task of the leader on the repository of the control plane.

@@ -1,4 +1,4 @@
-use icefield_spec::{BackupTarget, Name};
+use icefield_spec::{BackupTarget, SecretName};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -117,7 +117,7 @@ fn outcome<'v>(call: &Call<'_, 'v>, target: BackupTarget) -> Outcome<'v> {
     Outcome::component(call.if_valid(Some(Component::BackupTarget(target))))
 }
 
-fn secret(arg: &Arg<'_, '_>) -> Option<Name> {
+fn secret(arg: &Arg<'_, '_>) -> Option<SecretName> {
     arg.component("a call to secret()", super::secret::secret)
 }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{Name, SecretVariable};
+use icefield_spec::{SecretName, SecretVariable};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -27,7 +27,9 @@ pub(crate) static SECRET: Function = Function {
         example: "env = {\"DB_PASSWORD\": secret(\"db-password\")}",
     },
     call: |call| {
-        let name = call.field("name", |arg| arg.name());
+        let name = call.field("name", |arg| {
+            SecretName::new(&arg.text()?).map_err(|error| arg.reject::<()>(error.to_string(), None)).ok()
+        });
         if call.field("generate", |arg| arg.flag()) == Some(true) {
             call.session.declarations.borrow_mut().generated_secrets.extend(name.clone());
         }
@@ -82,7 +84,7 @@ pub(super) fn env_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<SecretVaria
 }
 
 /// Reads the headers of a log sink.
-pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<Name>> {
+pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<SecretName>> {
     read_entries(arg, secret)
 }
 
@@ -106,7 +108,7 @@ fn read_entries<S>(arg: &Arg<'_, '_>, secret: fn(Component) -> Option<S>) -> Opt
 }
 
 /// Returns the name of a secret, or `None` if `component` is something else.
-pub(super) fn secret(component: Component) -> Option<Name> {
+pub(super) fn secret(component: Component) -> Option<SecretName> {
     match component {
         Component::Secret(name) => Some(name),
         _ => None,

@@ -1,4 +1,4 @@
-use icefield_spec::{AlertReceiver, EmailReceiver, HttpEndpoint, Name, SinkTarget, Telemetry};
+use icefield_spec::{AlertReceiver, EmailReceiver, HttpEndpoint, SecretName, SinkTarget, Telemetry};
 
 use super::log_sink::{HEADERS, endpoint, plain_command};
 use super::secret::secret;
@@ -141,7 +141,7 @@ fn texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     arg.items(|item| item.text())
 }
 
-fn secret_name(arg: &Arg<'_, '_>) -> Option<Name> {
+fn secret_name(arg: &Arg<'_, '_>) -> Option<SecretName> {
     arg.component("a call to secret()", secret)
 }
 

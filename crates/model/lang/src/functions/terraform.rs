@@ -93,7 +93,7 @@ pub(crate) static TERRAFORM_OUTPUT: Function = Function {
             declared.note(Subject::Output(declared.all.outputs.len()), call);
             declared.all.outputs.push(Output { name: name.clone(), namespace, value });
         }
-        Outcome::Component(Component::Secret(name))
+        Outcome::Component(Component::Secret(name.into()))
     },
 };
 

@@ -20,16 +20,19 @@ pub struct InvalidName {
     reason: &'static str,
 }
 
+impl InvalidName {
+    pub(crate) fn new(text: &str, reason: &'static str) -> Self {
+        Self { text: text.chars().take(80).collect(), reason }
+    }
+}
+
 impl Name {
     /// The maximum length of a name, in bytes.
     pub const MAX_LEN: usize = 63;
 
     /// Parses `text` as a name.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
-        let fail = |reason| {
-            let text = text.chars().take(80).collect();
-            Err(InvalidName { text, reason })
-        };
+        let fail = |reason| Err(InvalidName::new(text, reason));
         if text.is_empty() {
             return fail("it is empty");
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Gateway, Name, Revision, ServiceName};
+use crate::{Gateway, Revision, SecretName, ServiceName};
 
 /// A certificate authority that speaks ACME (RFC 8555).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -42,7 +42,7 @@ pub struct DnsProvider {
     pub env: BTreeMap<String, String>,
     /// The environment variables whose values are secrets. Only the leader reads them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secret_env: BTreeMap<String, Name>,
+    pub secret_env: BTreeMap<String, SecretName>,
     /// The DNS servers with which lego finds the zone and checks the record. Empty for the system's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resolvers: Vec<String>,
@@ -68,15 +68,15 @@ impl Acme {
     ///
     /// # Panics
     /// Never, as long as names may have 57 bytes.
-    pub fn secret_name(gateway: &ServiceName, host: &str) -> Name {
+    pub fn secret_name(gateway: &ServiceName, host: &str) -> SecretName {
         let hash = Revision::of(host).to_string();
-        Name::new(&format!("{}{hash:.32}", Self::secret_prefix(gateway))).expect("hex digits are valid in a name")
+        SecretName::new(&format!("{}{hash:.32}", Self::secret_prefix(gateway))).expect("hex digits are valid in a name")
     }
 }
 
 impl Gateway {
     /// Returns the secrets with the DNS provider's credentials. Unlike [`Self::secret_names`], they never reach a node.
-    pub fn dns_secrets(&self) -> impl Iterator<Item = &Name> {
+    pub fn dns_secrets(&self) -> impl Iterator<Item = &SecretName> {
         self.acme().and_then(Acme::dns).into_iter().flat_map(|dns| dns.secret_env.values())
     }
 }

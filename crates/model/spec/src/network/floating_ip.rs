@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::SecretName;
 
 /// An address that follows a healthy replica of a gateway. The gateway's nodes elect its holder by VRRP (RFC 9568).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,7 +23,7 @@ pub struct FloatingIp {
     pub env: BTreeMap<String, String>,
     /// The hook's environment variables whose values are secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secret_env: BTreeMap<String, Name>,
+    pub secret_env: BTreeMap<String, SecretName>,
 }
 
 impl FloatingIp {

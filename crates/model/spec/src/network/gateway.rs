@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Acme, Backend, Bytes, Cpu, FloatingIp, Health, IpRange, Millis, Name, Port, Probe, Route, Run, Service,
+    Acme, Backend, Bytes, Cpu, FloatingIp, Health, IpRange, Millis, Name, Port, Probe, Route, Run, SecretName, Service,
     ServiceName, Spec, StreamRoute, Unit,
 };
 
@@ -61,7 +61,7 @@ pub enum GatewayTls {
     /// Each secret has a chain of certificates and its private key, as PEM.
     Secrets {
         /// The secrets that hold the TLS certificates and keys.
-        secrets: Vec<Name>,
+        secrets: Vec<SecretName>,
     },
     /// Each replica generates a self-signed certificate.
     SelfSigned {},
@@ -108,14 +108,14 @@ impl Gateway {
     }
 
     /// Returns the secrets that the spec refers to.
-    pub fn secret_names(&self) -> BTreeSet<Name> {
+    pub fn secret_names(&self) -> BTreeSet<SecretName> {
         let mut names = self.proxy_secret_names();
         names.extend(self.floating_ip.iter().flat_map(|floating| floating.secret_env.values().cloned()));
         names
     }
 
     /// Returns the secrets that the proxy needs. It faces the internet, so it does not get the hook's cloud credentials.
-    pub fn proxy_secret_names(&self) -> BTreeSet<Name> {
+    pub fn proxy_secret_names(&self) -> BTreeSet<SecretName> {
         let certificates = match &self.tls {
             Some(GatewayTls::Secrets { secrets }) => secrets.as_slice(),
             _ => &[],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Gateway, MeshConfig, Name};
+use crate::{Gateway, MeshConfig, SecretName};
 
 /// The config file that a proxy watches. It contains secrets, so it does not implement `Debug`.
 #[derive(Default, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct ProxyConfig {
     /// The routes, with the full names of their services.
     pub gateway: Arc<Gateway>,
     /// The secrets that the routes use. Deleted and non-UTF-8 secrets are omitted.
-    pub secrets: BTreeMap<Name, String>,
+    pub secrets: BTreeMap<SecretName, String>,
     /// The ACME certificates and pending challenges.
     pub issued: Vec<AcmeHost>,
     /// The settings of the mesh, if this is its proxy. Then `gateway` has only the limits.

@@ -7,7 +7,7 @@ pub use ipnet::IpNet as IpRange;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Bytes, Gateway, Millis, Name, ServiceName};
+use crate::{Bytes, Gateway, Millis, Name, SecretName, ServiceName};
 
 /// An HTTP route for a host and path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -139,7 +139,7 @@ pub enum RouteAuth {
     /// HTTP's basic authentication (RFC 7617).
     Basic {
         /// The secret with a line `USER:PASSWORD` for each user.
-        secret: Name,
+        secret: SecretName,
     },
     /// Forward auth: a service receives each request's headers first. Any response other than 2xx is returned to the client.
     Forward {
@@ -219,7 +219,7 @@ impl Route {
     }
 
     /// Returns the secret with the users for basic authentication.
-    pub const fn secret(&self) -> Option<&Name> {
+    pub const fn secret(&self) -> Option<&SecretName> {
         if let Some(RouteAuth::Basic { secret }) = &self.auth { Some(secret) } else { None }
     }
 }

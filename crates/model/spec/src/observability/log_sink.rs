@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, SecretVersion, ServiceName, ServicePattern};
+use crate::{Name, SecretName, SecretVersion, ServiceName, ServicePattern};
 
 /// An external destination that replica logs are shipped to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,7 +20,7 @@ pub struct LogSink {
     /// The version of each secret that it uses. The cluster sets it when it applies a spec. Values in a submitted
     /// spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secrets: BTreeMap<Name, SecretVersion>,
+    pub secrets: BTreeMap<SecretName, SecretVersion>,
 }
 
 /// The protocol and the address of a [`LogSink`].
@@ -65,7 +65,7 @@ pub struct HttpEndpoint {
     pub headers: BTreeMap<String, String>,
     /// Headers whose values are secrets, with the name of each header's secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secret_headers: BTreeMap<String, Name>,
+    pub secret_headers: BTreeMap<String, SecretName>,
 }
 
 /// The transport of syslog messages.
@@ -99,7 +99,7 @@ impl LogSink {
     }
 
     /// Returns the names of the secrets that the log sink uses.
-    pub fn secret_names(&self) -> BTreeSet<Name> {
+    pub fn secret_names(&self) -> BTreeSet<SecretName> {
         let endpoint = self.to.endpoint();
         endpoint.into_iter().flat_map(|endpoint| endpoint.secret_headers.values().cloned()).collect()
     }

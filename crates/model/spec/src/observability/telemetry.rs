@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{HttpEndpoint, Millis, Name};
+use crate::{HttpEndpoint, Millis, SecretName};
 
 /// The settings for metrics, traces and alerts. Its secrets are those without a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ impl Default for Telemetry {
 
 impl Telemetry {
     /// Returns the names of all secrets that it uses.
-    pub fn secrets(&self) -> BTreeSet<&Name> {
+    pub fn secrets(&self) -> BTreeSet<&SecretName> {
         let mut endpoints: Vec<&HttpEndpoint> =
             self.export.iter().chain(&self.prometheus).chain(&self.dead_mans_switch).collect();
         let mut secrets = BTreeSet::new();
@@ -85,5 +85,5 @@ pub struct EmailReceiver {
     pub server: String,
     /// The secret with `USER:PASSWORD` for the mail server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub login: Option<Name>,
+    pub login: Option<SecretName>,
 }

@@ -3,7 +3,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Closures, ContainerMount, ContainerOptions, ContainerTask, Image, Name, Publish, StoredImage, VmSettings};
+use crate::{
+    Closures, ContainerMount, ContainerOptions, ContainerTask, Image, Name, Publish, SecretName, StoredImage,
+    VmSettings,
+};
 
 /// An OCI container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,7 +61,7 @@ pub struct Container {
     pub vm: Option<VmSettings>,
     /// The secret with the login for the registry, in the format of Docker's `config.json`. Nodes never get it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials: Option<Name>,
+    pub credentials: Option<SecretName>,
     /// The image as the cluster stores it. `icefield build` fills it in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<StoredImage>,

@@ -104,7 +104,7 @@ mod tests {
         let old = shop(0, 10);
         let mut next = old.clone();
         next.services.insert(name("api").into(), Service::new(1, old.services["web"].unit.clone()));
-        next.services.get_mut("web").unwrap().unit.secrets.insert(name("key"), crate::SecretVersion::new(7));
+        next.services.get_mut("web").unwrap().unit.secrets.insert("key".parse().unwrap(), crate::SecretVersion::new(7));
         assert!(paths(&next, Some(&old)).is_empty(), "others may change, and the cluster may fill in something else");
         next.services.get_mut("web").unwrap().replicas = 2;
         assert_eq!(paths(&next, Some(&old)), ["services.web.priority"]);

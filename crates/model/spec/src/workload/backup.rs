@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupTarget, Name, Schedule, ServiceName, Spec, Unit};
+use crate::{BackupTarget, Name, Schedule, SecretName, ServiceName, Spec, Unit};
 
 /// The schedule, retention and target of backups. It is not part of a unit, so changing it restarts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -176,7 +176,7 @@ impl Spec {
 
     /// Iterates over the secrets that backup targets name, each with the service or job whose namespace it is in. That is `None` for the
     /// cluster's target.
-    pub fn backup_secrets(&self) -> impl Iterator<Item = (Option<&ServiceName>, &Name)> {
+    pub fn backup_secrets(&self) -> impl Iterator<Item = (Option<&ServiceName>, &SecretName)> {
         let of_cluster = self.cluster_backup_target().map(|target| (None, target));
         let of_volumes =
             self.volume_backups().filter_map(|(name, _, policy)| Some((Some(name), policy.target.as_ref()?)));

@@ -3,7 +3,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::{Name, SecretName};
 
 /// The storage for backups. Each repository is a directory in it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -20,9 +20,9 @@ pub enum BackupTarget {
         /// The endpoint, the bucket and an optional prefix, without a trailing slash: `https://s3.example.com/bucket/prefix`.
         url: String,
         /// The secret with the access key ID.
-        access_key: Name,
+        access_key: SecretName,
         /// The secret with the secret access key.
-        secret_key: Name,
+        secret_key: SecretName,
         /// The bucket's region, if the store needs it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         region: Option<String>,
@@ -38,7 +38,7 @@ pub enum BackupTarget {
         /// The directory: absolute, or relative to the user's home.
         path: String,
         /// The secret with the user's private key, which has no passphrase.
-        private_key: Name,
+        private_key: SecretName,
         /// The server's public key: `ssh-ed25519 AAAA…`.
         host_key: String,
     },
@@ -51,7 +51,7 @@ pub enum BackupTarget {
 
 impl BackupTarget {
     /// Returns the names of the secrets with the target's credentials.
-    pub fn secret_names(&self) -> Vec<&Name> {
+    pub fn secret_names(&self) -> Vec<&SecretName> {
         match self {
             Self::S3 { access_key, secret_key, .. } => vec![access_key, secret_key],
             Self::Sftp { private_key, .. } => vec![private_key],

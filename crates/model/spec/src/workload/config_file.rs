@@ -6,7 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Name, ServiceRef, template};
+use crate::{SecretName, ServiceRef, template};
 
 /// A configuration file that the node writes for each replica of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +41,7 @@ pub enum FileContent {
     /// The value of a secret, as bytes.
     Secret {
         /// The secret's name.
-        secret: Name,
+        secret: SecretName,
     },
 }
 
@@ -151,12 +151,12 @@ impl JsonSchema for FileMode {
 
 impl ConfigFile {
     /// Returns the secrets whose values the file contains.
-    pub fn secrets(&self) -> BTreeSet<Name> {
+    pub fn secrets(&self) -> BTreeSet<SecretName> {
         self.pinned_secrets().into_iter().chain(self.live_secrets().cloned()).collect()
     }
 
     /// Returns the secrets of which the file contains all versions in use. A new version changes the file of a running replica.
-    pub fn live_secrets(&self) -> impl Iterator<Item = &Name> {
+    pub fn live_secrets(&self) -> impl Iterator<Item = &SecretName> {
         let references = match &self.content {
             FileContent::Template { references, .. } => references.as_slice(),
             FileContent::Text { .. } | FileContent::Secret { .. } => &[],
@@ -168,7 +168,7 @@ impl ConfigFile {
     }
 
     /// Returns the secrets of which the file contains one version. A new version makes a new revision.
-    pub fn pinned_secrets(&self) -> BTreeSet<Name> {
+    pub fn pinned_secrets(&self) -> BTreeSet<SecretName> {
         match &self.content {
             FileContent::Text { .. } => BTreeSet::new(),
             FileContent::Secret { secret } => BTreeSet::from([secret.clone()]),
@@ -216,7 +216,7 @@ mod tests {
         let content = FileContent::Template { template: template.into(), references };
         let file = ConfigFile { content, mode: FileMode::DEFAULT, reload: None };
         let name = |text: &str| Name::new(text).unwrap();
-        assert_eq!(file.secrets(), BTreeSet::from([name("db-password")]));
+        assert_eq!(file.secrets(), BTreeSet::from(["db-password".parse().unwrap()]));
         assert_eq!(file.peers(), BTreeSet::from([name("api").into()]));
     }
 }

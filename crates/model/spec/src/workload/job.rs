@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupPolicy, Dependency, Millis, Name, Revision, Rules, Schedule, Service, Unit};
+use crate::{BackupPolicy, Dependency, Millis, Name, Revision, Rules, Schedule, SecretName, Service, Unit};
 
 /// A program that runs to completion: once for each revision of its unit, or on a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -37,7 +37,7 @@ pub struct Job {
     pub after: Vec<Dependency>,
     /// The secrets of its unit that get a random value at an apply, unless they have one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub generated_secrets: BTreeSet<Name>,
+    pub generated_secrets: BTreeSet<SecretName>,
     /// The backup policies, by the key of their volume; `null` turns its backups off.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<Name, Option<BackupPolicy>>,

@@ -1,20 +1,20 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::SecretName;
 
 /// The value of an environment variable that contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields)]
 pub enum SecretVariable {
     /// The secret with this name.
-    Plain(Name),
+    Plain(SecretName),
     /// A secret within text, such as a URL. The text may refer to the replica's variables as `$NAME`.
     Formatted {
         /// The text before the secret.
         prefix: String,
         /// The secret's name.
-        secret: Name,
+        secret: SecretName,
         /// The text after the secret.
         suffix: String,
     },
@@ -22,7 +22,7 @@ pub enum SecretVariable {
 
 impl SecretVariable {
     /// Returns the secret's name.
-    pub const fn secret(&self) -> &Name {
+    pub const fn secret(&self) -> &SecretName {
         match self {
             Self::Plain(secret) | Self::Formatted { secret, .. } => secret,
         }
@@ -37,8 +37,8 @@ impl SecretVariable {
     }
 }
 
-impl From<Name> for SecretVariable {
-    fn from(secret: Name) -> Self {
+impl From<SecretName> for SecretVariable {
+    fn from(secret: SecretName) -> Self {
         Self::Plain(secret)
     }
 }

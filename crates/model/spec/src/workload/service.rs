@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allow, Autoscale, BackupPolicy, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective,
-    Revision, Route, Rules, ServiceDns, ServiceName, Unit, Update,
+    Revision, Route, Rules, SecretName, ServiceDns, ServiceName, Unit, Update,
 };
 
 /// A long-running, replicated workload.
@@ -42,7 +42,7 @@ pub struct Service {
     pub after: Vec<Dependency>,
     /// The secrets of its unit that get a random value at an apply, unless they have one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub generated_secrets: BTreeSet<Name>,
+    pub generated_secrets: BTreeSet<SecretName>,
     /// The backup policies, by the key of their volume; `null` turns its backups off.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<Name, Option<BackupPolicy>>,
@@ -118,7 +118,7 @@ impl Service {
     }
 
     /// Returns the secrets that its routes name, or those of its gateway.
-    pub fn ingress_secrets(&self) -> BTreeSet<Name> {
+    pub fn ingress_secrets(&self) -> BTreeSet<SecretName> {
         let of_gateway = self.gateway.iter().flat_map(|gateway| gateway.secret_names());
         let of_dns = self.gateway.iter().flat_map(|gateway| gateway.dns_secrets());
         self.routes.iter().flatten().filter_map(Route::secret).chain(of_dns).cloned().chain(of_gateway).collect()

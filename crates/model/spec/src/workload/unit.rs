@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, Autosize, Bytes, ConfigFile, Cpu, FixedPorts, Health, MemoryLimit, Millis, Name, NixosContainer, Port,
-    Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretVariable, SecretVersion, ServiceRef,
-    Stop, Store, SystemUser, Volume,
+    Privilege, ProcessSettings, Protocols, RestartPolicy, Revision, Run, SecretName, SecretVariable, SecretVersion,
+    ServiceRef, Stop, Store, SystemUser, Volume,
 };
 
 /// The definition of a service's replicas, regardless of the node that they run on.
@@ -59,7 +59,7 @@ pub struct Unit {
     /// The version of each secret that the unit uses. The cluster sets it when it applies a spec, so that a new
     /// version makes a new revision. Values in a submitted spec are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secrets: BTreeMap<Name, SecretVersion>,
+    pub secrets: BTreeMap<SecretName, SecretVersion>,
     /// Services whose endpoints each replica is given, in files that are updated with every change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uses: Vec<ServiceRef>,
@@ -222,23 +222,23 @@ impl Unit {
     }
 
     /// Returns the names of the secrets that the unit uses.
-    pub fn secret_names(&self) -> BTreeSet<Name> {
+    pub fn secret_names(&self) -> BTreeSet<SecretName> {
         self.pinned_secrets().into_iter().chain(self.live_secrets().cloned()).collect()
     }
 
     /// Returns the secrets whose versions reach running replicas; see [`ConfigFile::live_secrets`]. A name may repeat.
-    pub fn live_secrets(&self) -> impl Iterator<Item = &Name> {
+    pub fn live_secrets(&self) -> impl Iterator<Item = &SecretName> {
         self.files.values().flat_map(ConfigFile::live_secrets)
     }
 
     /// Returns the secrets whose versions are part of the revision, in [`Self::secrets`].
-    pub fn pinned_secrets(&self) -> BTreeSet<Name> {
+    pub fn pinned_secrets(&self) -> BTreeSet<SecretName> {
         let of_files = self.files.values().flat_map(ConfigFile::pinned_secrets);
         self.secret_variables().map(|(_, secret)| secret.clone()).chain(of_files).collect()
     }
 
     /// Returns the secret variables of the program, its sidecars and its init steps, each with its secret.
-    pub fn secret_variables(&self) -> impl Iterator<Item = (&String, &Name)> {
+    pub fn secret_variables(&self) -> impl Iterator<Item = (&String, &SecretName)> {
         let all = self.secret_env.iter().chain(self.run.tasks().flat_map(|task| &task.secret_env));
         all.map(|(variable, value)| (variable, value.secret()))
     }

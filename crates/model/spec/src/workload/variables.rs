@@ -1,6 +1,8 @@
 use std::collections::BTreeMap;
 
-use crate::{ConfigFile, FileContent, Lineage, Name, ReplicaIndex, Revision, Run, ServiceName, ServiceRef, Unit};
+use crate::{
+    ConfigFile, FileContent, Lineage, Name, ReplicaIndex, Revision, Run, SecretName, ServiceName, ServiceRef, Unit,
+};
 
 /// The inputs for computing a replica's environment variables.
 #[derive(Debug, Clone)]
@@ -94,7 +96,7 @@ fn volume_variable(volume: &Name) -> String {
 }
 
 /// Returns the name of the variable with the version of a secret: `ICEFIELD_VERSION_DB_PASSWORD` for `db-password`.
-fn version_variable(secret: &Name) -> String {
+fn version_variable(secret: &SecretName) -> String {
     format!("ICEFIELD_VERSION_{}", secret.to_env_name())
 }
 

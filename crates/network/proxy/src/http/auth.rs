@@ -7,7 +7,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue, SET_COOKIE};
 use hyper::{HeaderMap, Request, Response};
-use icefield_spec::{Name, ProxyConfig, RouteAuth};
+use icefield_spec::{ProxyConfig, RouteAuth, SecretName};
 
 use super::body::{Content, RequestBody};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
@@ -21,7 +21,7 @@ use crate::table::Auth;
 pub(crate) struct Users(Box<[[u8; blake3::OUT_LEN]]>);
 
 /// The users of each basic-auth secret. Routes and tables share them: with a copy for each, one tenant could exhaust the gateway's memory.
-pub(crate) type UsersBySecret = BTreeMap<Name, Arc<Users>>;
+pub(crate) type UsersBySecret = BTreeMap<SecretName, Arc<Users>>;
 
 impl Users {
     /// Parses each secret that the routes use for basic auth.

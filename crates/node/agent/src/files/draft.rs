@@ -7,7 +7,8 @@ use icefield_runtime::StartError;
 use icefield_runtime::data::{DataDir, record};
 use icefield_spec::template::{Peer, TemplateData, TemplateError};
 use icefield_spec::{
-    Bytes, FileContent, FileMode, Name, ReplicaContext, Revision, Run, ServiceName, ServiceRef, Unit, replica_variables,
+    Bytes, FileContent, FileMode, ReplicaContext, Revision, Run, SecretName, ServiceName, ServiceRef, Unit,
+    replica_variables,
 };
 use zeroize::Zeroizing;
 
@@ -16,7 +17,7 @@ use crate::secrets::LiveSecrets;
 
 /// The inputs for rendering files, besides the unit and the replica.
 pub(crate) struct FileData<'a> {
-    pub(crate) secrets: &'a BTreeMap<Name, SecretValue>,
+    pub(crate) secrets: &'a BTreeMap<SecretName, SecretValue>,
     pub(crate) live_secrets: LiveSecrets,
     pub(crate) endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
 }
@@ -157,15 +158,15 @@ fn template_data(
     data: &FileData<'_>,
     variables: &BTreeMap<String, String>,
 ) -> Result<TemplateData, FileError> {
-    let text = |name: &Name, value: &SecretValue| {
+    let text = |name: &SecretName, value: &SecretValue| {
         value.text().map(str::to_owned).ok_or_else(|| FileError::NotUtf8(name.clone()))
     };
-    let secret = |(name, value): (&Name, &SecretValue)| Ok((name.clone(), text(name, value)?));
+    let secret = |(name, value): (&SecretName, &SecretValue)| Ok((name.clone(), text(name, value)?));
     let versions = data.live_secrets.iter().map(|(name, all)| {
         let texts = all.iter().map(|(version, value)| Ok((*version, text(name, value)?)));
         Ok((name.clone(), texts.collect::<Result<_, FileError>>()?))
     });
-    let in_templates: Vec<Name> =
+    let in_templates: Vec<SecretName> =
         unit.files.values().filter(|file| is_template(&file.content)).flat_map(|file| file.pinned_secrets()).collect();
     let secrets = data.secrets.iter().filter(|(name, _)| in_templates.contains(name)).map(secret);
     Ok(TemplateData {

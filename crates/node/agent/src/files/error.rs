@@ -2,7 +2,7 @@ use std::io;
 use std::path::PathBuf;
 
 use icefield_spec::template::TemplateError;
-use icefield_spec::{Bytes, Name};
+use icefield_spec::{Bytes, SecretName};
 
 /// An error while rendering or writing a replica's files. It never includes their content.
 #[derive(Debug, thiserror::Error)]
@@ -11,7 +11,7 @@ pub(crate) enum FileError {
     #[error("cannot render the file {file}: {source}")]
     Template { file: String, source: TemplateError },
     #[error("cannot use the secret {0} in a template: it is not UTF-8 text; put it in a file of its own")]
-    NotUtf8(Name),
+    NotUtf8(SecretName),
     #[error("cannot render the replica's files; see the agent's log")]
     Aborted,
     #[error(

@@ -6,7 +6,7 @@ use icefield_api::SecretValue;
 use icefield_plan::PlannedGateway;
 use icefield_runtime::StartError;
 use icefield_runtime::driver::DriverHost;
-use icefield_spec::{Acme, FileMode, Name, ProxyConfig, ServiceName};
+use icefield_spec::{Acme, FileMode, ProxyConfig, SecretName, ServiceName};
 use zeroize::Zeroizing;
 
 use super::RenderedFile;
@@ -14,15 +14,15 @@ use super::RenderedFile;
 /// Returns the proxy config file in `directory` for the gateway `name`. The proxy reloads it automatically.
 pub(crate) fn proxy_config(
     (name, planned): (&ServiceName, &PlannedGateway),
-    values: &BTreeMap<Name, SecretValue>,
+    values: &BTreeMap<SecretName, SecretValue>,
     zone: Option<String>,
     host: &DriverHost,
     directory: &Path,
 ) -> Result<RenderedFile, StartError> {
-    let text = |secret: Name| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
+    let text = |secret: SecretName| values.get(&secret)?.text().map(|text| (secret, text.to_owned()));
     let prefix = Acme::secret_prefix(name);
     let issued = values.iter().filter(|(secret, _)| secret.as_str().starts_with(&prefix));
-    let parse = |(secret, value): (&Name, &SecretValue)| {
+    let parse = |(secret, value): (&SecretName, &SecretValue)| {
         // The parser's message may quote the key.
         let parsed = serde_json::from_slice(value.reveal());
         parsed.inspect_err(|_| tracing::warn!(throttled = true, %secret, "ignoring a corrupt ACME certificate")).ok()

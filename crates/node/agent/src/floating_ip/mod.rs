@@ -21,7 +21,7 @@ pub(crate) use hook::HookConfig;
 use icefield_datapath::Netlink;
 use icefield_runtime::data::private::PrivateDirectoryError;
 use icefield_runtime::data::record::RecordError;
-use icefield_spec::Name;
+use icefield_spec::SecretName;
 use serde::{Deserialize, Serialize};
 pub(crate) use supervisor::supervise;
 
@@ -65,7 +65,7 @@ pub(crate) enum FloatingIpError {
     #[error("there is no interface {0}")]
     NoInterface(String),
     #[error("the hook's secret {0} has not arrived, or is not text")]
-    Secret(Name),
+    Secret(SecretName),
     #[error("the gateway does not respond on port {port}: {source}")]
     Unresponsive { port: u16, source: io::Error },
     #[error("cannot set up the firewall: {0}")]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{LogSinkFailure, SecretValue};
-use icefield_spec::{LogSink, Name, ServiceName};
+use icefield_spec::{LogSink, SecretName, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -20,7 +20,7 @@ use crate::secrets::MissingSecret;
 pub(super) struct WorkerConfig {
     pub(super) sink: LogSink,
     /// The secrets that the sink uses, or the reason why they are not there.
-    pub(super) secrets: Result<BTreeMap<Name, SecretValue>, MissingSecret>,
+    pub(super) secrets: Result<BTreeMap<SecretName, SecretValue>, MissingSecret>,
     /// True if no more output will follow, so the worker stops once it has flushed everything.
     pub(super) is_draining: bool,
 }

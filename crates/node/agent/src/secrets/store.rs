@@ -2,10 +2,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeSecrets, SecretValue};
 use icefield_plan::{NodeConfig, PlannedGateway, SecretVersions};
-use icefield_spec::{LogSink, Name, SecretVersion, Unit};
+use icefield_spec::{LogSink, SecretName, SecretVersion, Unit};
 
 /// The values of several versions of each secret.
-pub(crate) type LiveSecrets = BTreeMap<Name, BTreeMap<SecretVersion, SecretValue>>;
+pub(crate) type LiveSecrets = BTreeMap<SecretName, BTreeMap<SecretVersion, SecretValue>>;
 
 /// The secrets that this node's config names. They are in memory only: the next agent requests them again.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl SecretStore {
     ///
     /// # Errors
     /// One of them has not arrived yet.
-    pub(crate) fn values_for(&self, unit: &Unit) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
+    pub(crate) fn values_for(&self, unit: &Unit) -> Result<BTreeMap<SecretName, SecretValue>, MissingSecret> {
         self.values_of(unit.pinned_secrets(), &unit.secrets)
     }
 
@@ -45,7 +45,7 @@ impl SecretStore {
     /// One of them has not arrived yet, or the secret was removed.
     pub(crate) fn live_values(&self, unit: &Unit, versions: &SecretVersions) -> Result<LiveSecrets, MissingSecret> {
         let value = |number: &SecretVersion| Some((*number, self.values.get(number)?.clone()));
-        let values = |name: &Name| {
+        let values = |name: &SecretName| {
             let values = versions.get(name).and_then(|numbers| numbers.iter().map(value).collect());
             Ok((name.clone(), values.ok_or_else(|| MissingSecret(name.clone()))?))
         };
@@ -56,7 +56,7 @@ impl SecretStore {
     ///
     /// # Errors
     /// One of them has not arrived yet.
-    pub(crate) fn values_for_sink(&self, sink: &LogSink) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
+    pub(crate) fn values_for_sink(&self, sink: &LogSink) -> Result<BTreeMap<SecretName, SecretValue>, MissingSecret> {
         self.values_of(sink.secret_names(), &sink.secrets)
     }
 
@@ -67,16 +67,16 @@ impl SecretStore {
     pub(crate) fn values_for_gateway(
         &self,
         planned: &PlannedGateway,
-    ) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
+    ) -> Result<BTreeMap<SecretName, SecretValue>, MissingSecret> {
         self.values_of(planned.secrets.keys().cloned().collect(), &planned.secrets)
     }
 
     fn values_of(
         &self,
-        names: BTreeSet<Name>,
-        versions: &BTreeMap<Name, SecretVersion>,
-    ) -> Result<BTreeMap<Name, SecretValue>, MissingSecret> {
-        let value = |name: Name| {
+        names: BTreeSet<SecretName>,
+        versions: &BTreeMap<SecretName, SecretVersion>,
+    ) -> Result<BTreeMap<SecretName, SecretValue>, MissingSecret> {
+        let value = |name: SecretName| {
             let value = versions.get(&name).and_then(|number| self.values.get(number));
             match value {
                 Some(value) => Ok((name, value.clone())),
@@ -90,7 +90,7 @@ impl SecretStore {
 /// The error for a secret that no server has sent yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("waiting for the secret {0} from a server")]
-pub(crate) struct MissingSecret(Name);
+pub(crate) struct MissingSecret(SecretName);
 
 #[cfg(test)]
 mod tests {
@@ -103,8 +103,8 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
-        unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain(name("db")));
-        unit.secrets.insert(name("db"), SecretVersion::new(7));
+        unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain("db".parse().unwrap()));
+        unit.secrets.insert("db".parse().unwrap(), SecretVersion::new(7));
         let mut store = SecretStore::default();
         assert!(store.values_for(&unit).unwrap_err().to_string().contains("the secret db"));
         let value = SecretValue::from(b"hunter2".to_vec());
@@ -112,7 +112,7 @@ mod tests {
             schema: 1,
             values: [7, 8].map(|number| (SecretVersion::new(number), value.clone())).into(),
         });
-        assert_eq!(store.values_for(&unit).unwrap()[&name("db")].reveal(), b"hunter2");
+        assert_eq!(store.values_for(&unit).unwrap()["db"].reveal(), b"hunter2");
         assert!(!format!("{store:?}").contains("hunter2"));
         let node_config = NodeConfig {
             schema: 1,

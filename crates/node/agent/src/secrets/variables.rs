@@ -8,7 +8,7 @@ use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::{SecretVariables, render_env_file};
-use icefield_spec::{Bytes, InvalidReference, Name, SecretVariable, Unit, expand};
+use icefield_spec::{Bytes, InvalidReference, SecretName, SecretVariable, Unit, expand};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -26,7 +26,7 @@ pub(crate) fn secret_variables(
     dirs: &DataDir,
     id: &ReplicaId,
     unit: &Unit,
-    values: &BTreeMap<Name, SecretValue>,
+    values: &BTreeMap<SecretName, SecretValue>,
     environment: &BTreeMap<String, String>,
 ) -> Result<Option<(SecretVariables, SecretEnv)>, SecretVariableError> {
     let mut declared = unit.secret_env.clone();
@@ -57,7 +57,7 @@ pub(crate) fn secret_variables(
 
 fn render(
     variable: &SecretVariable,
-    values: &BTreeMap<Name, SecretValue>,
+    values: &BTreeMap<SecretName, SecretValue>,
     environment: &BTreeMap<String, String>,
 ) -> Result<SecretEnvValue, SecretVariableError> {
     let name = variable.secret();
@@ -82,7 +82,7 @@ fn insert(prefix: &str, secret: &str, suffix: &str) -> Zeroizing<String> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretVariableError {
     #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]
-    NotText(Name),
+    NotText(SecretName),
     #[error("cannot format a secret variable: {0}")]
     Format(#[from] InvalidReference),
     #[error("the replica's secret variables exceed {limit}; pass large secrets as files")]

@@ -1,7 +1,7 @@
 //! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
 
 use icefield_plan::NodeConfig;
-use icefield_spec::{Acme, MeshTarget, Name, Route, Service, ServiceName, Spec};
+use icefield_spec::{Acme, MeshTarget, Name, Route, SecretName, Service, ServiceName, Spec};
 
 use crate::state::{SecretId, State};
 
@@ -13,7 +13,7 @@ impl State {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
             let issued = planned.gateway.acme().map(|_| self.secrets.with_prefix(&Acme::secret_prefix(name)));
             let issued = issued.into_iter().flatten().map(|id| id.name.clone());
-            let newest = |secret: Name| {
+            let newest = |secret: SecretName| {
                 let id = self.gateway_secret_id(service?, &secret);
                 let (number, _) = self.secrets.newest(&id)?;
                 Some((secret, number))
@@ -23,7 +23,7 @@ impl State {
     }
 
     /// Returns the secret that a gateway calls `name`. Only those without a namespace know the aliases for the secrets of routes.
-    fn gateway_secret_id(&self, gateway: &Service, name: &Name) -> SecretId {
+    fn gateway_secret_id(&self, gateway: &Service, name: &SecretName) -> SecretId {
         match self.spec.as_ref().and_then(|spec| spec.ingress.secrets.get(name)) {
             Some(source) if gateway.namespace.is_none() => {
                 SecretId { namespace: Some(source.namespace.clone()), name: source.name.clone() }

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_spec::{InvalidName, Name};
+use icefield_spec::{InvalidName, Name, SecretName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The id of a secret: its name and its namespace, if it has one. Written `shop/db-password`.
@@ -10,7 +10,7 @@ pub struct SecretId {
     /// The namespace whose services and jobs may use it; `None` for those of no namespace.
     pub namespace: Option<Name>,
     /// The name.
-    pub name: Name,
+    pub name: SecretName,
 }
 
 impl fmt::Display for SecretId {
@@ -27,8 +27,8 @@ impl FromStr for SecretId {
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
         Ok(match text.split_once('/') {
-            Some((namespace, name)) => Self { namespace: Some(Name::new(namespace)?), name: Name::new(name)? },
-            None => Self { namespace: None, name: Name::new(text)? },
+            Some((namespace, name)) => Self { namespace: Some(Name::new(namespace)?), name: SecretName::new(name)? },
+            None => Self { namespace: None, name: SecretName::new(text)? },
         })
     }
 }

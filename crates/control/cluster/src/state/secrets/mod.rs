@@ -9,7 +9,7 @@ mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_secrets::{KeyId, PublicKey, RecoveryEnvelope, Sealed, SealedClusterKey};
-use icefield_spec::{Name, SecretVersion, Timestamp};
+use icefield_spec::{Name, SecretName, SecretVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::id::SecretId;
@@ -124,7 +124,7 @@ impl Secrets {
 }
 
 /// Returns the command that sets the secret `name` of `namespace`.
-pub(crate) fn set_command_hint(name: &Name, namespace: Option<&Name>) -> String {
+pub(crate) fn set_command_hint(name: &SecretName, namespace: Option<&Name>) -> String {
     match namespace {
         Some(namespace) => format!("`icefield secret set {name} --namespace {namespace}`"),
         None => format!("`icefield secret set {name}`"),

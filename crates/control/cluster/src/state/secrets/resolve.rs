@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, Service, ServiceName, Spec, StackName, Unit};
+use icefield_spec::{
+    LogSink, Name, ResolvedSpec, SecretName, SecretVersion, Service, ServiceName, Spec, StackName, Unit,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, set_command_hint};
@@ -92,10 +94,10 @@ impl Secrets {
     /// Returns the newest versions of the secrets `names` of `namespace`, and those that are missing.
     fn newest_of(
         &self,
-        names: BTreeSet<Name>,
+        names: BTreeSet<SecretName>,
         user: &str,
         namespace: Option<&Name>,
-    ) -> (BTreeMap<Name, SecretVersion>, Vec<MissingSecret>) {
+    ) -> (BTreeMap<SecretName, SecretVersion>, Vec<MissingSecret>) {
         let mut versions = BTreeMap::new();
         let mut missing = Vec::new();
         for name in names {
@@ -113,7 +115,7 @@ impl Secrets {
 
 impl SecretId {
     /// Returns the secret that the service or job `user` calls `name`, or that of the cluster.
-    pub(super) fn of_user(user: Option<&ServiceName>, name: &Name) -> Self {
+    pub(super) fn of_user(user: Option<&ServiceName>, name: &SecretName) -> Self {
         let namespace = user.and_then(ServiceName::namespace).and_then(|namespace| Name::new(namespace).ok());
         Self { namespace, name: name.clone() }
     }
@@ -298,7 +300,7 @@ impl State {
 }
 
 /// Returns the secrets of each service, job and log sink.
-pub(super) fn secrets_in(spec: &Spec) -> impl Iterator<Item = &BTreeMap<Name, SecretVersion>> {
+pub(super) fn secrets_in(spec: &Spec) -> impl Iterator<Item = &BTreeMap<SecretName, SecretVersion>> {
     let services = spec.services.values().map(|service| &service.unit.secrets);
     let jobs = spec.jobs.values().map(|job| &job.unit.secrets);
     services.chain(jobs).chain(spec.log_sinks.values().map(|sink| &sink.secrets))

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use icefield_plan::{NodeConfig, SecretVersions};
-use icefield_spec::{Name, SecretVersion, ServiceName, Unit};
+use icefield_spec::{Name, SecretName, SecretVersion, ServiceName, Unit};
 
 use super::resolve::secrets_in;
 use super::{SecretId, SecretRecord};
@@ -15,7 +15,7 @@ use crate::state::State;
 impl State {
     /// Returns the versions in use of the live secrets of `unit`, which belongs to `service`.
     pub(crate) fn live_versions(&self, service: &ServiceName, unit: &Unit) -> SecretVersions {
-        let versions = |name: &Name| {
+        let versions = |name: &SecretName| {
             let record = self.secrets.records.get(&SecretId::of_user(Some(service), name))?;
             let in_use = record.versions.keys().filter(|number| !record.retired.contains(number));
             Some((name.clone(), in_use.copied().collect()))

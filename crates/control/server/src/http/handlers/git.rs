@@ -15,9 +15,10 @@ use icefield_cluster::state::{Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{GIT_HOST_KEY, RepositoryName, StackName, is_reserved_secret};
 
+use super::secrets::secret_name;
 use super::secrets::{failure, key_to_seal_with};
 use super::stacks::check_variables;
-use crate::http::app::{App, name, outcome_to_result};
+use crate::http::app::{App, outcome_to_result};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
@@ -43,7 +44,7 @@ pub(crate) async fn identify(
 
 /// Returns the secret of the host key, and creates it if there is none.
 pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, ApiError> {
-    let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
+    let id = SecretId { namespace: None, name: secret_name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
     let _apply_guard = app.apply_lock.lock().await;
     let key = key_to_seal_with(&app).await?;

@@ -21,6 +21,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::enroll::no_trust;
+use super::secrets::secret_name;
 use super::trust::{change_trust, check_new_team};
 use crate::http::app::{App, name, outcome_to_result};
 use crate::http::auth::guard::audit_denial;
@@ -155,7 +156,7 @@ fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
 }
 
 async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {
-    let secret = secret(app, &name(SSO_CLIENT_SECRET)?).await.ok();
+    let secret = secret(app, &secret_name(SSO_CLIENT_SECRET)?).await.ok();
     let secret = secret.as_ref().and_then(SecretValue::text).map(str::trim);
     Ok(UserLogin::new(app, provider, secret).await?)
 }

@@ -14,6 +14,7 @@ use icefield_spec::{DeniedCall, Millis, Name, ServiceName, Timestamp};
 use parking_lot::Mutex;
 
 use super::enroll::{invalid_csr, no_signer, no_trust};
+use super::secrets::secret_name;
 use super::secrets::set_own_secret;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
@@ -94,7 +95,7 @@ fn runs(state: &Agreed, node: &Name, service: &ServiceName) -> bool {
 /// Returns the CA of a cluster without TLS, and creates it at the first call.
 async fn local_ca(app: &App, cluster: &Name) -> Result<CertificateAuthority, ApiError> {
     let failed = || ApiError::new(ErrorCode::Unavailable, "the mesh CA is unavailable; try again");
-    let id = SecretId { namespace: None, name: name(LOCAL_CA)? };
+    let id = SecretId { namespace: None, name: secret_name(LOCAL_CA)? };
     // All nodes ask at once, and must get the same one.
     let _guard = app.apply_lock.lock().await;
     if app.state().await?.secrets.newest(&id).is_some() {

@@ -12,7 +12,7 @@ use icefield_cluster::Command;
 use icefield_cluster::access::Caller;
 use icefield_cluster::state::{DisasterRecoveryStep, SecretId};
 use icefield_plan::RepositoryId;
-use icefield_spec::{BackupTarget, Name};
+use icefield_spec::{BackupTarget, Name, SecretName};
 
 use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name, outcome_to_result};
@@ -77,7 +77,7 @@ pub(crate) async fn credentials(
     app: &App,
     repository: &str,
     target: &BackupTarget,
-    names: Vec<&Name>,
+    names: Vec<&SecretName>,
     namespace: Option<&Name>,
 ) -> Result<RepositoryCredentials, ApiError> {
     let key = key_to_seal_with(app).await?;

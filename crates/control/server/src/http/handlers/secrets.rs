@@ -14,7 +14,8 @@ use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
-    GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, StackName, Timestamp, is_reserved_secret,
+    GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretName, SecretVersion, Spec, StackName, Timestamp,
+    is_reserved_secret,
 };
 use serde::Deserialize;
 
@@ -26,6 +27,10 @@ use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 use crate::secrets::member_names;
+
+pub(super) fn secret_name(text: &str) -> Result<SecretName, ApiError> {
+    SecretName::new(text).map_err(|error| ApiError::invalid(error.to_string()))
+}
 
 /// Returns all secrets, without their values.
 pub(crate) async fn list(
@@ -103,7 +108,7 @@ pub(crate) async fn set(
 }
 
 /// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
-pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, by: &str) -> Result<(), ApiError> {
+pub(crate) async fn set_own_secret(app: &App, name: SecretName, value: &SecretValue, by: &str) -> Result<(), ApiError> {
     let id = SecretId { namespace: None, name };
     let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: by.into() };
@@ -204,7 +209,7 @@ pub(crate) async fn remove(
     write: Write,
 ) -> Result<Json<SecretList>, ApiError> {
     let SecretRemoval { namespace, force } = query(&uri)?;
-    let id = SecretId { namespace, name: name(&secret)? };
+    let id = SecretId { namespace, name: secret_name(&secret)? };
     check_reserved(&id, &sender)?;
     let state = app.state().await?;
     if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {

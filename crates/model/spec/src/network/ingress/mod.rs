@@ -18,7 +18,7 @@ use self::declared::{DeclaredRoute, declared_routes};
 use self::hosts::HostOwners;
 use crate::{
     AcmeChallenge, Allow, Backend, Gateway, GatewayTls, Name, Page, Permission, Problem, Problems, Revision, Route,
-    RouteAction, RouteAuth, ServiceName, Spec, StackName,
+    RouteAction, RouteAuth, SecretName, ServiceName, Spec, StackName,
 };
 
 /// The result of merging the routes of all stacks. [`Spec::resolve`] computes it.
@@ -30,7 +30,7 @@ pub struct Ingress {
     /// The routes of services, including rejected ones.
     pub routes: Vec<ServiceRoute>,
     /// The secrets of these routes, by their alias in the shared gateway. Two namespaces may use the same name.
-    pub secrets: BTreeMap<Name, RouteSecret>,
+    pub secrets: BTreeMap<SecretName, RouteSecret>,
 }
 
 /// A route that a service has on the shared gateway.
@@ -55,7 +55,7 @@ pub struct RouteSecret {
     /// The namespace of the service that declares the route.
     pub namespace: Name,
     /// The secret's name in that namespace.
-    pub name: Name,
+    pub name: SecretName,
 }
 
 /// The reason why a route is not served. It names nothing of other teams.
@@ -182,11 +182,11 @@ impl Ingress {
         rejection
     }
 
-    fn alias_secret(&mut self, namespace: &str, secret: &mut Name) {
+    fn alias_secret(&mut self, namespace: &str, secret: &mut SecretName) {
         let namespace = Name::new(namespace).expect("a service's namespace is a name");
         let source = RouteSecret { namespace, name: secret.clone() };
         let hash = Revision::of(&source).to_string();
-        *secret = Name::new(&format!("route-{hash:.40}")).expect("hex digits are valid in a name");
+        *secret = SecretName::new(&format!("route-{hash:.40}")).expect("hex digits are valid in a name");
         self.secrets.insert(secret.clone(), source);
     }
 }

@@ -103,7 +103,8 @@ fn a_route_admits_the_gateway_unless_a_rule_restricts_it() {
 
 #[test]
 fn nothing_else_is_published_implicitly() {
-    let intranet = Route { auth: Some(RouteAuth::Basic { secret: name("staff") }), ..route("intranet.test", "hr/web") };
+    let intranet =
+        Route { auth: Some(RouteAuth::Basic { secret: "staff".parse().unwrap() }), ..route("intranet.test", "hr/web") };
     let spec = push(fleet(vec![intranet], &[]), "hr", &[("hr/web", None)]);
     let spec = push(spec, "hr@x", &[("hr-x/web", None)]);
     let spec = push(spec, "shop", &[("shop/web", None), ("shop/api", Some(vec![]))]);

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use icefield_api::SecretValue;
 use icefield_client::{Http, HttpOptions, read_body};
-use icefield_spec::{HttpEndpoint, Name};
+use icefield_spec::{HttpEndpoint, Name, SecretName};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
@@ -50,7 +50,7 @@ impl HttpSink {
 
     pub(super) fn new(
         endpoint: &HttpEndpoint,
-        secrets: &BTreeMap<Name, SecretValue>,
+        secrets: &BTreeMap<SecretName, SecretValue>,
         format: Format,
         context: &NodeContext,
         network: Network,
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     fn sink(url: String) -> HttpSink {
-        let secret = Name::new("key").unwrap();
+        let secret = SecretName::new("key").unwrap();
         let endpoint = HttpEndpoint {
             url,
             headers: BTreeMap::new(),

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use icefield_api::SecretValue;
-use icefield_spec::{LogSink, Name, SinkTarget};
+use icefield_spec::{LogSink, Name, SecretName, SinkTarget};
 
 use self::command::CommandSink;
 use self::http::{Format, HttpSink};
@@ -86,7 +86,7 @@ impl Destination {
 
     pub(super) fn new(
         sink: &LogSink,
-        secrets: &BTreeMap<Name, SecretValue>,
+        secrets: &BTreeMap<SecretName, SecretValue>,
         context: &NodeContext,
     ) -> Result<Self, Failure> {
         let node = context.node.clone();
