@@ -64,13 +64,18 @@ impl Pusher {
 
     /// Runs `ssh` with these options, and then these words as its command.
     pub(crate) fn ssh(&self, options: &[&str], words: &str) -> Outcome {
+        self.ssh_with_input(options, words, Stdio::null())
+    }
+
+    /// Like [`Self::ssh`], with `input` on stdin.
+    pub(crate) fn ssh_with_input(&self, options: &[&str], words: &str, input: impl Into<Stdio>) -> Outcome {
         let mut command = Command::new("ssh");
         command.args(self.ssh_options().split_whitespace()).args(options).args([
             "-p",
             &self.port.to_string(),
             "git@127.0.0.1",
         ]);
-        command.args(words.split_whitespace()).stdin(Stdio::null()).output().unwrap().into()
+        command.args(words.split_whitespace()).stdin(input).output().unwrap().into()
     }
 
     /// Returns a git command that runs in the repository and ignores the developer's git config.

@@ -11,7 +11,7 @@ fn init_writes_a_valid_file_for_each_kind_of_project_and_never_overwrites() {
     let environment = TestEnvironment::new();
     let flake = r#"{ outputs = _: { packages.x86_64-linux.default = mkDerivation { pname = "serve"; }; }; }"#;
     for (name, text, expected) in [
-        ("Dockerfile", "FROM scratch\nEXPOSE 3000\n", r#"{"http": 3000}"#),
+        ("Dockerfile", "FROM scratch\nEXPOSE 3000\n", r#"image_port = "http""#),
         ("Procfile", "web: ./serve\nworker: ./work\n", r#"service("worker""#),
         ("compose.yaml", "services: {front: {image: nginx, ports: ['80:80']}}", r#"to = "front:http""#),
         ("flake.nix", flake, r#"nix(".#default", ["serve"])"#),
@@ -38,11 +38,9 @@ fn init_writes_a_valid_file_for_each_kind_of_project_and_never_overwrites() {
 #[test]
 fn init_warns_of_guesses_and_risks() {
     let environment = TestEnvironment::new();
-    environment.write("program/.env", "KEY=value");
     for (directory, name, text, warning) in [
-        ("program", "Procfile", "web: ./serve\nrelease: ./migrate\n", ".env is deployed"),
+        ("program", "Procfile", "web: ./serve\nrelease: ./migrate\n", "icefield.star, Dockerfile, .dockerignore"),
         ("compose", "compose.yaml", "services: {a: {image: a, restart: always}, b: {image: b}}", "! b will stay down"),
-        ("node", "package.json", r#"{"scripts": {"start": "a"}, "dependencies": {"a": "1"}}"#, "delays waking"),
         ("flake", "flake.nix", "{ outputs = _: { packages.x.default = import ./.; }; }", "is a guess"),
     ] {
         environment.write(&format!("{directory}/{name}"), text);
@@ -52,30 +50,18 @@ fn init_warns_of_guesses_and_risks() {
 }
 
 #[test]
-fn a_procfile_that_calls_python_gets_a_virtual_environment() {
-    let environment = TestEnvironment::new();
-    for (directory, procfile, expected) in [
-        ("direct", "web:python app.py", true),
-        ("shebang", "web: ./app.py", true),
-        ("script", "web: sh start.sh", true),
-        ("versioned", "# python\nweb: python3 app.py", false),
-    ] {
-        environment.write(&format!("{directory}/app.py"), "#!/usr/bin/env python\n");
-        environment.write(&format!("{directory}/start.sh"), "exec python app.py\n");
-        let file = environment.write(&format!("{directory}/Procfile"), procfile).with_file_name("icefield.star");
-        assert!(!environment.ok(["init", directory]).contains("delays waking"));
-        assert_eq!(fs::read_to_string(file).unwrap().contains("python3 -m venv"), expected, "{procfile}");
-    }
-}
-
-#[test]
 fn dev_serves_the_routes_of_a_file_without_a_gateway() {
     const URL: &str = "http://site.localhost:7780/";
     require::program("python3");
     let environment = TestEnvironment::new();
     let page = environment.write("site/index.html", "hello");
+    environment.write(
+        "site/icefield.star",
+        r#"cluster("site"); node("dev")
+service("web", run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = directory(".")),
+    ports = {"http": dynamic()}, health = tcp("http"), routes = [route("/*")])"#,
+    );
     let directory = page.parent().unwrap().to_str().unwrap();
-    environment.ok(["init", directory]);
     let cluster = DevCluster::running_already(&environment);
     assert_has(&environment.ok(["dev", directory, "--detach", "--servers", "1"]), &[URL]);
     cluster.until("the page is served", |_| get(URL).as_deref() == Some("hello"));

@@ -54,10 +54,11 @@ fn a_private_image_is_pinned_and_pulled_once() {
     wait_for("the first image", || log() == "first\n");
     assert!(node.ok(&["cluster", "audit"]).contains("read registry credentials from registry"));
 
-    // The tag moves. Replicas stay with their digest until the next apply, which needs the image's own stop signal to be quick.
+    // The tag moves. Replicas stay with their digest until they are updated, which needs the image's own stop signal to be quick.
     registry.push("shop/web", "1", &saying("second"));
+    node.ok(&["apply", "--yes"]);
     assert!(fs::read_to_string(node.data().join("generation.json")).unwrap().contains(&first));
-    node.ok(&["apply", "--yes", "--timeout", "2m"]);
+    node.ok(&["apply", "--yes", "--pull", "--timeout", "2m"]);
     wait_for("the second image", || log() == "second\n");
     let requests = fs::read_to_string(registry.directory().join("log")).unwrap();
     let manifest: Value = serde_json::from_slice(&saying("first").manifest()).unwrap();

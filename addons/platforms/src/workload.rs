@@ -149,7 +149,10 @@ impl Variables {
                 Piece::Text(text) => segments.push(Segment::Literal(text.into())),
                 Piece::Variable(name) => match self.declared.get(name) {
                     Some(declared) => segments.extend_from_slice(declared),
-                    None => segments.extend(self.values.get(name).cloned().map(Segment::Native)),
+                    None => {
+                        let name = name.trim_start_matches(icefield_spec::SecretVariable::REFERENCE_PREFIX);
+                        segments.extend(self.values.get(name).cloned().map(Segment::Native));
+                    }
                 },
             }
         }

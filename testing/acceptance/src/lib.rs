@@ -20,6 +20,7 @@ mod app;
 mod client;
 mod fleet;
 mod gateways;
+mod hosting;
 mod machine;
 mod operation;
 mod recovery;
@@ -29,6 +30,7 @@ mod wait;
 mod watchdog;
 
 pub use gateways::GatewayFleet;
+pub use hosting::Hosting;
 pub use machine::{Machine, Network, Shell, System, faketime};
 pub use operation::{BackupFault, Operation, Target};
 pub use scenario::Scenario;

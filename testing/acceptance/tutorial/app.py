@@ -1,14 +1,9 @@
 """The application of docs/vps.md. It counts its visits once it has a database. GET /release returns the file of that name."""
 
 import os
-import sys
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-
-# The machine has no way to PyPI.
-if "PYTHONPATH" not in os.environ:
-    os.execv("/opt/run", ["run", sys.executable, *sys.argv])
 
 import psycopg2
 

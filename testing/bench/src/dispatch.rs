@@ -90,6 +90,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &joined.map_err(|_| "the benchmark thread panicked")??)
             }
             Benchmark::Push(arguments) => print(common, &push::measure(common, arguments).await?),
+            Benchmark::PushImage { runs } => print(common, &push::image::measure(common, *runs)?),
             Benchmark::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),
             Benchmark::RightSize(arguments) => print(common, &right_size::measure(common, arguments).await?),
             Benchmark::Abuse { requests, seed } => {

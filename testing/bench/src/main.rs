@@ -301,6 +301,13 @@ enum Benchmark {
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
+    /// A push that changes one line of an application with an image: goal 3 s beyond `podman build` and the health wait. Needs root,
+    /// npm and `testing/install platforms`
+    PushImage {
+        /// Number of changes
+        #[arg(long, default_value_t = 10)]
+        runs: usize,
+    },
     /// The gateway compared with Envoy, HAProxy and nginx, the mesh compared with two HAProxies, and failed requests during changes. Needs
     /// root, two CPUs, those three proxies and h2load
     Traffic(traffic::TrafficArguments),

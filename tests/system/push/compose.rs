@@ -1,4 +1,4 @@
-//! Compose projects that are pushed as they are.
+//! Repositories without a config: Compose projects, Dockerfiles and Procfiles that are pushed as they are.
 
 mod platforms {
     use icefield_lab::{TestImage, TestRegistry, require};
@@ -120,6 +120,115 @@ services: {store: {image: site, init: true, command: sleep 1000, volumes: ['./st
         commit(&anna, SERVE);
         anna.push("app", "-o pull main");
         assert_eq!(get(&url).as_deref(), Some("two"));
+        cluster.stop();
+    }
+
+    #[test]
+    fn the_generated_config_serves_the_port_of_the_image_and_can_be_committed() {
+        let (registry, environment) = start();
+        registry.push("library/debian", "trixie-slim", &TestImage::busybox());
+        let ports = serde_json::json!({"22/tcp": {}, "3000/tcp": {}});
+        registry.push("library/forge", "latest", &TestImage::busybox().set("ExposedPorts", ports));
+        let mut anna = Pusher::new(&environment, "anna");
+        let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+        for (name, file) in [
+            ("image", ("Dockerfile", "FROM forge\nCOPY index.html /www/\nCMD httpd -f -p 3000 -h /www")),
+            ("procfile", ("Procfile", "release: echo \"migrating $ICEFIELD_SERVICE\"\nweb: httpd -f -p $PORT\n")),
+        ] {
+            anna.commit(&[file, ("index.html", name)]);
+            let said = anna.push(name, "main");
+            assert_eq!(get(&address(&said)).as_deref(), Some(name), "{said}");
+            let shown = said.split("┈┈┈").nth(1).unwrap().lines().skip(1);
+            let shown = shown.map(|line| line.trim_start_matches("remote:").trim_end());
+            let shown: Vec<&str> = shown.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+            anna.commit(&[file, ("index.html", name), ("icefield.star", &shown.join("\n"))]);
+            assert_has(&anna.push(name, "main"), &["found icefield.star", "is deployed"]);
+        }
+        let further = anna.push("procfile/blog", "-o dry-run -o set=colour=red main~1:refs/heads/main");
+        assert_has(&further, &["+ service procfile/blog", "-D colour=red is not used by any file"]);
+        anna.commit(&[("README", "nothing")]);
+        anna.refused("empty", "main", "add a Dockerfile");
+        cluster.stop();
+    }
+
+    #[test]
+    fn secrets_reach_variables_files_and_builds_but_no_output() {
+        const COMPOSE: &str = r#"
+services:
+  web:
+    build: {context: .., dockerfile: docker/Dockerfile, secrets: [token]}
+    init: true
+    env_file: .env
+    environment: {URL: "db://app:${DB_PASSWORD:?}@db", COLOUR: "${COLOUR:-red}"}
+    secrets: [token, word]
+    command: sh -c 'echo $$URL $$COLOUR $$EXTRA $$(cat /length /run/secrets/token /run/secrets/word) >/www/index.html; httpd -f -h /www'
+    ports: ["8000:80"]
+secrets: {token: {environment: API_TOKEN}, word: {file: word.txt}}
+"#;
+        const DOCKERFILE: &str =
+            "FROM site\nRUN --mount=type=secret,id=token cat /run/secrets/token; wc -c </run/secrets/token >/length";
+        let (_registry, environment) = start();
+        let mut anna = Pusher::new(&environment, "anna");
+        let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+        anna.commit(&[
+            ("docker/compose.yaml", COMPOSE),
+            ("docker/Dockerfile", DOCKERFILE),
+            ("docker/word.txt", "-sample"),
+        ]);
+        assert_has(&anna.refused("app", "-o directory=docker main", "DB_PASSWORD"), &["secret import"]);
+        let import = |text: &str| {
+            let file = std::fs::File::open(environment.write("dotenv", text)).unwrap();
+            let outcome = anna.ssh_with_input(&[], "secret import --namespace app", file);
+            assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+            outcome.stdout
+        };
+        let mut shown = import("DB_PASSWORD=hidden-1\nexport API_TOKEN='hidden-22'\nEXTRA=hidden-3 # Why not\n");
+        shown += &anna.push("app", "-o directory=docker main");
+        let url = address(&shown);
+        assert_eq!(get(&url).as_deref(), Some("db://app:hidden-1@db red hidden-3 9 hidden-22-sample\n"));
+
+        assert_has(&import("COLOUR=blue\nDB_PASSWORD=hidden-4"), &["updating app/web"]);
+        cluster
+            .until("it is redeployed", |_| get(&url).is_some_and(|page| page.starts_with("db://app:hidden-4@db blue")));
+        for command in [&["status", "--json"][..], &["events"], &["secret", "list"], &["rollout", "history", "app/web"]]
+        {
+            shown += &environment.ok(command);
+        }
+        shown += &cluster.get("/v1/spec").unwrap();
+        assert!(!shown.contains("hidden-"), "{shown}");
+        assert_has(&anna.ssh(&[], "secret import /etc/passwd").stderr, &["come from stdin"]);
+        cluster.stop();
+    }
+
+    #[test]
+    fn a_one_off_command_runs_whether_the_service_crashes_serves_or_is_scaled_to_zero() {
+        const COMPOSE: &str = "volumes: {data: {}}
+services:
+  web:
+    {image: site, init: true, restart: always, volumes: ['data:/data'], ports: ['8000:80'], environment: {WHO: me},
+     command: sh -c 'test -f /data/index.html && exec httpd -f -h /data'}
+  cache: {image: site, init: true, command: httpd -f -h /www}";
+        let (_registry, environment) = start();
+        let mut anna = Pusher::new(&environment, "anna");
+        let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+        anna.commit(&[("compose.yaml", COMPOSE)]);
+        assert_has(&anna.refused("app", "main", "exited"), &["-o no-wait"]);
+        anna.push("app", "-o no-wait main");
+        let run = |script: &str| environment.run(["run", "app/web", "--", "sh", "-c", script]);
+        let generated = run("echo $WHO >/data/index.html; exit 3");
+        assert_eq!(generated.code, Some(3), "{}", generated.stderr);
+        let is_served = |_: &_| get("http://app.localhost:7780/").as_deref() == Some("me\n");
+        cluster.until("the service has started", is_served);
+
+        assert_eq!(run("touch /mine; wget -qO- cache").stdout, "one");
+        assert_ne!(environment.run(["exec", "app/web", "--", "test", "-e", "/mine"]).code, Some(0));
+        assert_eq!(anna.ssh(&[], "run app/web -- cat /data/index.html").stdout, "me\n");
+
+        environment.ok(["service", "scale", "app/web", "0"]);
+        assert_eq!(run("cat /data/index.html; ! wget -q localhost").stdout, "me\n");
+        cluster.until("it is stopped again", |status| {
+            crate::common::service(status, "app/web")["replicas"] == serde_json::json!([])
+        });
         cluster.stop();
     }
 }

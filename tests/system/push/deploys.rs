@@ -1,8 +1,6 @@
-use icefield_lab::require;
-
-use super::{address, assert_has, declaring};
+use super::{assert_has, declaring};
+use crate::common::TestEnvironment;
 use crate::common::git::Pusher;
-use crate::common::{TestEnvironment, get};
 
 #[test]
 fn branches_are_environments_and_a_failed_one_does_not_move() {
@@ -117,53 +115,4 @@ fn repeated_and_shallow_pushes_leave_the_repository_intact() {
     anna.ok(&["clone", "-q", &anna.url("built"), "../again"]);
     assert_eq!(anna.ok(&["-C", "../again", "rev-list", "main"]), commit);
     cluster.stop();
-}
-
-mod platforms {
-    use super::*;
-
-    #[test]
-    fn a_repository_without_a_config_gets_one_that_can_be_committed() {
-        require::program("python3");
-        let environment = TestEnvironment::new();
-        let mut anna = Pusher::new(&environment, "anna");
-        let cluster = anna.start_dev(&environment, &["--servers", "1"]);
-        let app = "import http.server, os\nhttp.server.test(http.server.SimpleHTTPRequestHandler, port = int(os.environ['PORT']), \
-               bind = os.environ['ICEFIELD_ADDRESS'])\n";
-        let procfile = "release: echo \"migrating $ICEFIELD_SERVICE\"\nweb: python serve.py\n";
-        for (name, files) in [
-            ("static", vec![("public/index.html", "static")]),
-            ("python", vec![("app.py", app), ("index.html", "python")]),
-            ("procfile", vec![("Procfile", procfile), ("serve.py", app), ("index.html", "procfile")]),
-        ] {
-            anna.commit(&files);
-            let said = anna.push(name, "main");
-            assert_eq!(get(&address(&said)).as_deref(), Some(name), "{said}");
-            let shown = said
-                .split("┈┈┈")
-                .nth(1)
-                .unwrap()
-                .lines()
-                .skip(1)
-                .map(|line| line.trim_start_matches("remote:").trim_end());
-            let shown: Vec<&str> = shown.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
-            anna.commit(&[&files[..], &[("icefield.star", &shown.join("\n"))]].concat());
-            assert_has(&anna.push(name, "main"), &["found icefield.star", "no changes"]);
-        }
-        anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
-        assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
-        let further = anna.push("static/blog", "-o dry-run -o set=colour=red main");
-        assert_has(&further, &["+ service static/blog", "-D colour=red is not used by any file"]);
-        for (app, command) in [
-            ("api=FastAPI()", "requirements.txt uvicorn && python3 -m uvicorn"),
-            ("site: Flask = flask.Flask (__name__)", "$$PORT app:site"),
-            ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
-        ] {
-            anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
-            assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
-        }
-        anna.commit(&[("README", "nothing")]);
-        anna.refused("empty", "main", "cannot detect how to run this repository");
-        cluster.stop();
-    }
 }

@@ -115,6 +115,9 @@ impl Compiler<'_> {
             variables.values.insert(name.into(), format!("$({name})"));
         }
         variables.add_declared(unit);
+        if unit.env_secrets {
+            self.findings.reject("env_secrets", "name each secret in env");
+        }
         for (name, value) in &unit.secret_env {
             let icefield_spec::SecretVariable::Plain(secret) = value else {
                 self.findings.reject("format_secret()", "store the whole value in a secret");
@@ -210,6 +213,7 @@ impl Compiler<'_> {
             volumes: _,
             env: _,
             secret_env: _,
+            env_secrets: _,
             files: _,
             secrets: _,
             uses: _,

@@ -59,6 +59,7 @@ impl Compiler<'_> {
             entrypoint: _,
             user: _,
             publish: _,
+            image_port: _,
             image_volumes: _,
             ignore_healthcheck: _,
             options: _,
@@ -72,7 +73,7 @@ impl Compiler<'_> {
         match image {
             Image::Registry(reference) => pod.container.image = Some(reference.clone()),
             Image::Nix { .. } => self.closure(workload.unit, pod),
-            Image::Archive { .. } | Image::Dockerfile(_) | Image::DockerfileText { .. } => self.findings.reject(
+            Image::Archive { .. } | Image::Dockerfile(_) => self.findings.reject(
                 "archive(), dockerfile()",
                 "nodes only pull images from registries; push the image and use its reference",
             ),

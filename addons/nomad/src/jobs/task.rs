@@ -257,6 +257,9 @@ impl JobWriter<'_> {
                 None => late.insert(name.clone(), template_value(segments, &hosts)),
             };
         }
+        if unit.env_secrets {
+            self.findings.reject("env_secrets", "name each secret in env");
+        }
         for (name, value) in &unit.secret_env {
             let icefield_spec::SecretVariable::Plain(secret) = value else {
                 self.findings.reject("format_secret()", "store the whole value in a secret");

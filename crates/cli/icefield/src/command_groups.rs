@@ -5,15 +5,15 @@ use clap::Command;
 /// The top-level commands by group, most used first.
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
     ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
-    ("Inspect and debug", &["status", "logs", "events", "explain", "top", "dashboard", "exec", "cp", "port-forward"]),
+    (
+        "Inspect and debug",
+        &["status", "logs", "events", "explain", "top", "dashboard", "exec", "run", "cp", "port-forward"],
+    ),
     (
         "Manage",
-        &[
-            "service", "job", "route", "secret", "volume", "backup", "stack", "gitops", "node", "machine", "cluster",
-            "auth",
-        ],
+        &["service", "job", "route", "secret", "volume", "backup", "stack", "node", "machine", "cluster", "auth"],
     ),
-    ("Setup", &["init", "login", "install", "server", "agent", "cache", "git"]),
+    ("Setup", &["init", "login", "install", "server", "agent", "cache", "git", "gitops"]),
     ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];

@@ -222,7 +222,7 @@ fn without_builds(mut spec: Spec) -> Spec {
             *closures = Default::default();
         }
         unit.run.for_each_container_mut(|container| container.stored = None);
-        icefield_build::remove_image_volumes(unit);
+        icefield_build::remove_image_settings(unit);
     }
     spec
 }

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::notes::Severity;
 use icefield_infra::Infrastructure;
 use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
-use icefield_spec::{Problem, Spec, StackName};
+use icefield_spec::{Problem, SecretName, Spec, StackName};
 
 use crate::args::SourceArgs;
 use crate::compose::{ComposeArgs, ComposeProject, ProjectSecrets, read_secrets};
@@ -92,7 +92,7 @@ impl Source {
             return Self::find(arguments);
         }
         let project = ComposeProject::new(&arguments.file, compose, variables(&arguments.define)?)?;
-        let conversion = project.convert(&project.files())?;
+        let conversion = project.convert_provisionally()?;
         let path = conversion.root.join(format!("{}.compose.star", conversion.name));
         Ok(Self { path, variables: BTreeMap::new(), team: None, text: None, compose: Some((project, conversion.name)) })
     }
@@ -123,10 +123,10 @@ impl Source {
         self
     }
 
-    /// Adapts a Compose project to its stack, and to a cluster that `has_gateway`.
-    pub(crate) fn deploy_project_as(&mut self, stack: &StackName, has_gateway: bool) {
+    /// Adapts a Compose project to its stack, and to a cluster that `has_gateway` and these `secrets` for it.
+    pub(crate) fn deploy_project_as(&mut self, stack: &StackName, has_gateway: bool, secrets: BTreeSet<SecretName>) {
         if let Some((project, _)) = &mut self.compose {
-            project.deploy_as(stack, has_gateway);
+            project.deploy_as(stack, has_gateway, secrets);
         }
     }
 

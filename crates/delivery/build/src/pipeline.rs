@@ -15,7 +15,7 @@ use icefield_nix::{
 };
 use icefield_spec::{Machine, Millis, Name, Spec};
 
-use crate::images::{ImagePins, ImageSources};
+use crate::images::{BuildSecrets, ImagePins, ImageSources};
 use crate::packages::binds::{self, LiveBinds};
 use crate::{images, packages};
 
@@ -50,6 +50,10 @@ pub struct BuildOptions {
     pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
     /// The digests to keep for the tags of images.
     pub pins: ImagePins,
+    /// The secrets that Dockerfiles may mount.
+    pub secrets: BuildSecrets,
+    /// The stack that is built, if Podman's storage is only a cache of such builds. The images of its earlier builds are then removed.
+    pub cache_owner: Option<String>,
     /// The system types that nodes have reported, where those are not the default; see [`reported_systems`].
     pub systems: BTreeMap<Name, String>,
     /// The NixOS options that a flake's virtual machine may not set.
@@ -160,6 +164,8 @@ impl BuildOptions {
             cluster: None,
             logins: Vec::new(),
             pins: ImagePins::default(),
+            secrets: BuildSecrets::new(),
+            cache_owner: None,
             systems: BTreeMap::new(),
             reserved: Vec::new(),
             private_files: Vec::new(),
@@ -258,6 +264,9 @@ impl BuildOptions {
             cluster: self.cluster.as_deref(),
             logins: &self.logins,
             pins: &self.pins,
+            secrets: &self.secrets,
+            cache_owner: self.cache_owner.as_deref(),
+            steps: Default::default(),
             timeout: self.build_timeout.duration(),
             listener,
         };

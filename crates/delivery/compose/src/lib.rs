@@ -6,6 +6,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
 pub mod compose;
+pub mod dockerfile;
 pub mod notes;
 pub mod propose;
 pub mod starlark;

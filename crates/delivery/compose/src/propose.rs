@@ -1,13 +1,17 @@
 //! Detects the application type of a repository without `icefield.star`, and generates one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use icefield_spec::{Name, Quota, RepositoryName, Spec, StackName};
+use icefield_spec::{Name, Quota, SecretName, Spec, StackName};
 use serde::{Deserialize, Serialize};
 
-use crate::compose::{ComposeConversion, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert};
+use crate::compose::{
+    ComposeConversion, ComposeError, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert,
+};
+use crate::dockerfile::{GeneratedImage, generate};
 use crate::notes::{Notes, Severity};
-use crate::starlark::quote;
+use crate::starlark::{block, quote};
 
 /// The reason why no configuration can be generated. Lines after the first give details.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +19,7 @@ use crate::starlark::quote;
 pub struct ProposeError(String);
 
 impl ProposeError {
-    fn new(reason: impl Into<String>) -> Self {
+    pub(crate) fn new(reason: impl Into<String>) -> Self {
         Self(reason.into())
     }
 }
@@ -40,6 +44,8 @@ pub enum Proposal {
         found: &'static str,
         /// The text of `icefield.star`.
         starlark: String,
+        /// The text of the `Dockerfile` that it refers to, if that has to be written too.
+        dockerfile: Option<String>,
         /// The guesses and risks that the user should review.
         warnings: Vec<String>,
     },
@@ -64,94 +70,92 @@ impl Exposure {
     }
 }
 
-/// Well-known entry points, each with its start command.
-const ENTRY_POINTS: [(&str, &str); 7] = [
-    ("manage.py", "python3 manage.py runserver --noreload $ICEFIELD_ADDRESS:$PORT"),
-    ("app.py", "python3 app.py"),
-    ("main.py", "python3 main.py"),
-    ("server.py", "python3 server.py"),
-    ("server.js", "node server.js"),
-    ("index.js", "node index.js"),
-    ("app.js", "node app.js"),
-];
+/// The place where a repository is to run.
+#[derive(Debug, Clone, Copy)]
+pub struct Destination<'a> {
+    /// The stack. Its team's name becomes the cluster name under `icefield dev`.
+    pub stack: &'a StackName,
+    /// The way in which clients reach it.
+    pub exposure: Exposure,
+    /// The push that deploys it; `None` if the result is written into the project.
+    pub push: Option<Push<'a>>,
+}
 
-/// Well-known static site roots, each with its index page.
-const SITES: [(&str, &str); 4] =
-    [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
+/// The circumstances of a push.
+#[derive(Debug, Clone, Copy)]
+pub struct Push<'a> {
+    /// The project's directory in the repository; empty for the root.
+    pub directory: &'a str,
+    /// The secrets of the stack's namespace.
+    pub secrets: &'a BTreeSet<SecretName>,
+    /// The quota of that namespace, which may require memory limits.
+    pub quota: Option<&'a Quota>,
+}
 
-/// Generates a configuration from the files of a repository. The team name becomes the cluster name under `icefield dev`. A Compose
-/// project consumes the `variables` of the push, and gets the memory limits that the `quota` of its namespace requires.
+/// Generates a configuration from the files of a repository. A Compose project consumes the `variables` of the push, and another
+/// application their `PORT`.
 ///
 /// # Errors
-/// The application type cannot be detected, or the Compose file or Procfile is invalid.
+/// The application type cannot be detected, or a file that describes it is invalid.
 pub fn propose(
-    stack: &StackName,
+    destination: &Destination<'_>,
     files: &dyn ProjectFiles,
     variables: &mut BTreeMap<String, String>,
-    exposure: Exposure,
-    quota: Option<&Quota>,
 ) -> Result<Proposal, ProposeError> {
-    let repository = &stack.repository;
+    let repository = &destination.stack.repository;
     let name = &repository.team;
-    let setup = Setup::of(repository, files, exposure);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
-    let read = |path: &str| {
-        files.read(path).ok_or_else(|| ProposeError::new(format!("{path} must be a text file of at most 1 MiB")))
-    };
-    let application = |found, services: String, warnings: Vec<String>| {
+    let application = |found, services: String, dockerfile, warnings| {
         let fleet =
             format!("# For `icefield dev`; a push ignores these two lines.\ncluster(\"{name}\")\nnode(\"dev\")");
-        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}"), warnings })
+        Ok(Proposal::Application { found, starlark: format!("{fleet}\n\n{services}"), dockerfile, warnings })
     };
-    let mut program_warnings = Vec::new();
-    if setup.starts_slowly {
-        program_warnings.push(SLOW_START_WARNING.to_owned());
-    }
-    // Unlike a static site, a program does not publish the file, and may need it.
-    if has(".env") {
-        let warning =
-            ".env is deployed with the program; to leave it out, write directory(\".\", exclude = [\".env*\"])";
-        program_warnings.push(warning.to_owned());
-    }
     if let Some(found) = FILE_NAMES.into_iter().find(|file| has(file)) {
-        let conversion = compose(stack, files, std::mem::take(variables), exposure, quota)?;
+        let conversion = compose(destination, files, std::mem::take(variables))?;
         return Ok(Proposal::Compose { found, starlark: conversion.starlark(name.as_str()), notes: conversion.notes });
     }
+    let port = variables.remove("PORT").map(|port| port.parse::<u16>()).transpose();
+    let port = port.map_err(|_| ProposeError::new("PORT must be a number from 1 to 65535"))?;
+    let mut services =
+        Services { destination, image: "dockerfile(\".\")", generated: &GeneratedImage::default(), port };
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, container(&setup.name("web"), &read(found)?, exposure), Vec::new());
+        return application(found, services.service("web", None, ""), None, Vec::new());
     }
-    if has("Procfile") {
-        return application("Procfile", procfile(&read("Procfile")?, &setup)?, program_warnings);
-    }
+    let unreadable = || ProposeError::new("Procfile must be a text file of at most 1 MiB");
+    let procfile = has("Procfile").then(|| files.read("Procfile").ok_or_else(unreadable)).transpose()?;
     let flake = files.read("flake.nix").unwrap_or_default();
-    if flake.contains("nixosConfigurations") {
+    if procfile.is_none() && flake.contains("nixosConfigurations") {
         return Ok(Proposal::Flake);
     }
-    if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
-        return application("package.json", setup.service("web", "npm start", ""), program_warnings);
-    }
-    // Scripts next to `index.html` are assets of the site, not servers.
-    let is_site = has("index.html") && !has("package.json");
-    if let Some((found, command)) =
-        ENTRY_POINTS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
-    {
-        let (command, server) = python_server(found, files).unwrap_or_else(|| (command.into(), None));
-        return application(found, setup.with_python_library(server).service("web", &command, ""), program_warnings);
-    }
-    match SITES.into_iter().find(|(file, _)| has(file)) {
-        Some((found, directory)) => application(found, site(&setup.name("web"), directory, exposure), Vec::new()),
-        // Last, because it needs Nix on the servers, and a guess.
-        None if has_packages(&flake) => {
-            let program = flake_program(&flake).unwrap_or(repository.name.as_ref().unwrap_or(name).as_str());
-            let warning =
-                format!("the program's name is a guess; change it in nix() if the package has no bin/{program}");
-            application("flake.nix", flake_package(&setup.name("web"), program, exposure), vec![warning])
+    if let Some(image) = generate(files, procfile.as_deref())? {
+        let mut text = String::new();
+        if destination.push.is_some() {
+            text = format!("DOCKERFILE = {}\n\n", block(&image.dockerfile));
+            services.image = "dockerfile(\".\", text = DOCKERFILE)";
         }
-        None => Err(ProposeError::new(
-            "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
-             packages or nixosConfigurations, a package.json with a start script, app.py or index.html",
-        )),
+        let services =
+            Services { generated: &image, port: port.filter(|_| !image.is_static).or(Some(image.port)), ..services };
+        text += &procfile
+            .as_deref()
+            .map_or_else(|| Ok(services.service("web", None, "")), |lines| services.procfile(lines))?;
+        let found = if procfile.is_some() { "Procfile" } else { image.found };
+        return application(found, text, destination.push.is_none().then_some(image.dockerfile), image.warnings);
     }
+    // Last, because it needs Nix on the servers, and a guess.
+    if has_packages(&flake) {
+        let program = flake_program(&flake).unwrap_or(repository.name.as_ref().unwrap_or(name).as_str());
+        let warning = format!("the program's name is a guess; change it in nix() if the package has no bin/{program}");
+        return application(
+            "flake.nix",
+            flake_package(&services.name("web"), program, destination.exposure),
+            None,
+            vec![warning],
+        );
+    }
+    Err(ProposeError::new(
+        "cannot detect how to run this repository\nadd a Dockerfile: without one, only Node, Python, Go, static sites, Procfiles, flakes \
+         and Compose projects are recognised\nif the project is in a subdirectory, use `git push -o directory=PATH`",
+    ))
 }
 
 /// Returns a warning about the services that stay down after a crash, which is the default of Compose.
@@ -168,26 +172,44 @@ pub fn restart_warning(spec: &Spec) -> Option<String> {
 }
 
 fn compose(
-    stack: &StackName,
+    Destination { stack, exposure, push }: &Destination<'_>,
     files: &dyn ProjectFiles,
     mut environment: BTreeMap<String, String>,
-    exposure: Exposure,
-    quota: Option<&Quota>,
 ) -> Result<ComposeConversion, ProposeError> {
     // The real location of the checkout must not influence the result.
-    const DIRECTORY: &str = "/repository";
-    environment.insert("PWD".to_owned(), DIRECTORY.to_owned());
+    let repository = Path::new("/repository");
+    let directory: std::path::PathBuf = repository.join(push.map_or("", |push| push.directory)).components().collect();
+    environment.insert("PWD".to_owned(), directory.display().to_string());
     let options = ComposeOptions {
-        directory: DIRECTORY.into(),
+        directory,
         environment,
         name: Some(stack.team().to_string()),
-        has_gateway: exposure == Exposure::Route,
+        has_gateway: *exposure == Exposure::Route,
         is_branch: stack.branch.is_some(),
-        reserve_memory_limits: quota.is_some_and(|quota| quota.memory.is_some() && !quota.privileged),
+        reserve_memory_limits: push
+            .and_then(|push| push.quota)
+            .is_some_and(|quota| quota.memory.is_some() && !quota.privileged),
+        secrets: push.map(|push| push.secrets.clone()),
+        repository: push.map(|_| repository.to_owned()),
         ..ComposeOptions::default()
     };
-    let conversion = convert(&options, files)
-        .map_err(|error| ProposeError::new(format!("cannot load the Compose project: {error}")))?;
+    let namespace = stack.namespace().map_or_else(|_| stack.team().to_string(), |namespace| namespace.to_string());
+    let store = format!(
+        "with `icefield secret import .env --namespace {namespace}`, or over SSH with `secret import --namespace {namespace} < .env`"
+    );
+    let conversion = convert(&options, files).map_err(|error| {
+        ProposeError::new(match &error {
+            ComposeError::MissingVariables(names) if push.is_some() => format!(
+                "required variables have no value: {names}\nstore them {store}\nfor one that is no secret, `git push -o set=NAME=VALUE` will do"
+            ),
+            ComposeError::MissingEnvFile(_) if push.is_some() => format!("{error}\nstore its variables {store}"),
+            ComposeError::MisplacedSecrets(names) => {
+                let options: Vec<String> = names.iter().map(|name| format!("-o set={name}=VALUE")).collect();
+                format!("{error}\nif they may be, give them once with `git push {}`", options.join(" "))
+            }
+            _ => format!("cannot load the Compose project: {error}"),
+        })
+    })?;
     if conversion.root != options.directory {
         return Err(ProposeError::new("the Compose project uses files outside the repository"));
     }
@@ -196,61 +218,6 @@ fn compose(
         return Err(ProposeError::new(format!("the Compose project cannot run as it is\n{}", notes.trim_end())));
     }
     Ok(conversion)
-}
-
-fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
-    serde_json::from_str(&files.read("package.json")?).ok()
-}
-
-/// Returns the command for a WSGI or ASGI application, and the server to install for it, if any.
-fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<(String, Option<&'static str>)> {
-    let module = file.strip_suffix(".py")?;
-    let text = files.read(file)?;
-    // Returns the variable of the first line like `app = Flask(`, and true if that is at the top level.
-    let variable = |class: &str| {
-        text.lines().find_map(|line| {
-            let (name, value) = line.split_once('=')?;
-            let called = value.split_once('(')?.0.trim();
-            let name = name.split(':').next()?.trim();
-            let is_name =
-                !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
-            (is_name && called.rsplit('.').next() == Some(class)).then(|| (name, line.starts_with(name)))
-        })
-    };
-    let command = |text: String, server| Some((text, Some(server)));
-    let uvicorn = "uvicorn --host $ICEFIELD_ADDRESS --port $PORT";
-    let gunicorn = "gunicorn --bind $ICEFIELD_ADDRESS:$PORT";
-    match (variable("FastAPI"), variable("Flask")) {
-        (Some((name, true)), _) => command(format!("python3 -m {uvicorn} {module}:{name}"), "uvicorn"),
-        (Some(_), _) => command(format!("python3 -m {uvicorn} --factory {module}:create_app"), "uvicorn"),
-        // Without requirements, the node's own Flask is used, and its node may have no other server.
-        (_, Some(_)) if !has_requirements(files) => {
-            Some((format!("python3 -m flask --app {module} run --host $ICEFIELD_ADDRESS --port $PORT"), None))
-        }
-        (_, Some((name, true))) => command(format!("{gunicorn} {module}:{name}"), "gunicorn"),
-        (_, Some(_)) => command(format!("{gunicorn} '{module}:create_app()'"), "gunicorn"),
-        (None, None) => None,
-    }
-}
-
-fn has_requirements(files: &dyn ProjectFiles) -> bool {
-    let is_requirement = |line: &str| !line.trim().is_empty() && !line.starts_with('#');
-    files.read("requirements.txt").is_some_and(|text| text.lines().any(is_requirement))
-}
-
-/// Returns true if the Procfile, or a script that it names, has the word `python`.
-fn calls_unversioned_python(files: &dyn ProjectFiles) -> bool {
-    let has_python = |script: &str| script_words(script).any(|word| word == "python");
-    let procfile = files.read("Procfile").unwrap_or_default();
-    let may_be_script = |word: &&str| !word.starts_with('/') && (word.contains('/') || word.ends_with(".sh"));
-    let paths: BTreeSet<&str> = script_words(&procfile).filter(may_be_script).collect();
-    has_python(&procfile) || paths.iter().filter_map(|path| files.read(path)).any(|script| has_python(&script))
-}
-
-/// Splits a script into words, including its shebang but no comment lines.
-fn script_words(script: &str) -> impl Iterator<Item = &str> {
-    let lines = script.lines().filter(|line| line.starts_with("#!") || !line.trim_start().starts_with('#'));
-    lines.flat_map(|line| line.split([' ', '\t', ':', ';', '&', '|', '(', '"', '\'']))
 }
 
 /// Returns true if a flake has the output `packages`, as opposed to the list of that name in a development shell. It goes by the text,
@@ -300,143 +267,82 @@ fn flake_package(name: &str, program: &str, exposure: Exposure) -> String {
     )
 }
 
-fn container(name: &str, dockerfile: &str, exposure: Exposure) -> String {
-    let exposed = |line: &str| {
-        let mut words = line.split_whitespace();
-        words.next().filter(|word| word.eq_ignore_ascii_case("EXPOSE"))?;
-        words.next()?.trim_end_matches("/tcp").parse::<u16>().ok()
-    };
-    let port = dockerfile.lines().rev().find_map(exposed).unwrap_or(8080);
-    let publish = if exposure == Exposure::NodePort { ", publish = {\"http\": dynamic()}" } else { "" };
-    let routes = exposure.routes();
-    format!(
-        "service({name},\n    run = container(dockerfile(\".\"){publish}),\n    \
-         ports = {{\"http\": {port}}}, env = {{\"PORT\": \"{port}\"}},\n    health = tcp(\"http\"), memory = \"512MiB\",{routes}\n)\n"
-    )
+/// Writes the services of an application that has one image.
+struct Services<'a> {
+    destination: &'a Destination<'a>,
+    /// The Starlark for the image.
+    image: &'a str,
+    generated: &'a GeneratedImage,
+    /// The port of `web`; `None` for the one that the image exposes.
+    port: Option<u16>,
 }
 
-fn site(name: &str, directory: &str, exposure: Exposure) -> String {
-    format!(
-        "service({name},\n    \
-         run = exec([\"python3\", \"-m\", \"http.server\", \"--bind\", \"$ICEFIELD_ADDRESS\", \"$PORT_HTTP\"],\n        \
-         package = directory({}, exclude = [\".env*\"])),\n    \
-         ports = {{\"http\": dynamic()}}, health = http(\"/\", port = \"http\"),{}\n)\n",
-        quote(directory),
-        exposure.routes()
-    )
-}
-
-fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, ProposeError> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let process = |line: &str| {
-        let (name, command) = line.split_once(':')?;
-        Some((Name::new(&name.trim().to_ascii_lowercase().replace('_', "-")).ok()?, command.trim().to_owned()))
-    };
-    let unreadable = || ProposeError::new("invalid Procfile: expected lines like `web: python3 app.py`");
-    let processes: Vec<(Name, String)> = lines.map(process).collect::<Option<_>>().ok_or_else(unreadable)?;
-    let has_release = processes.iter().any(|(name, _)| *name == "release");
-    let release = setup.name("release");
-    let after = if has_release { format!(" after = [job({release})],") } else { String::new() };
-    let declare = |(name, command): &(Name, String)| match name.as_str() {
-        "release" => format!("job({release},\n{}\n)\n", setup.run(command)),
-        name => setup.service(name, command, &after),
-    };
-    if processes.is_empty() {
-        return Err(unreadable());
-    }
-    Ok(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
-}
-
-/// The parts that all processes of an application share.
-struct Setup<'a> {
-    /// The service name prefix, for a team's additional repositories.
-    prefix: Option<&'a Name>,
-    /// The commands that prepare the application at replica startup.
-    steps: Vec<String>,
-    /// True if the steps download or build something.
-    starts_slowly: bool,
-    exposure: Exposure,
-}
-
-const PIP: &str = "pip install -q -r requirements.txt";
-const ACTIVATE_VENV: &str = ". .venv/bin/activate";
-const SLOW_START_WARNING: &str = "pip or npm runs whenever a replica starts, which also delays waking under auto(min = 0); \
-                                  a Dockerfile installs and builds only once";
-
-impl<'a> Setup<'a> {
-    fn of(repository: &'a RepositoryName, files: &dyn ProjectFiles, exposure: Exposure) -> Self {
-        let mut steps = Vec::new();
-        if has_requirements(files) {
-            steps.extend(["python3 -m venv .venv", ACTIVATE_VENV, PIP]);
-        }
-        if let Some(package) = package_json(files) {
-            if ["dependencies", "devDependencies"]
-                .iter()
-                .any(|kind| package[kind].as_object().is_some_and(|all| !all.is_empty()))
-            {
-                steps.push(if files.kind("package-lock.json") == ProjectEntry::File {
-                    "npm ci"
-                } else {
-                    "npm install"
-                });
-            }
-            if package["scripts"]["build"].is_string() {
-                steps.push("npm run build");
-            }
-        }
-        let starts_slowly = !steps.is_empty();
-        // Debian has only `python3`. A virtual environment adds `python`, and without pip it needs no download.
-        if !has_requirements(files) && calls_unversioned_python(files) {
-            steps.extend(["python3 -m venv --without-pip --system-site-packages .venv", ACTIVATE_VENV]);
-        }
-        let steps = steps.into_iter().map(String::from).collect();
-        Self { prefix: repository.name.as_ref(), steps, starts_slowly, exposure }
-    }
-
-    /// Installs an extra library in addition to `requirements.txt`.
-    fn with_python_library(mut self, library: Option<&str>) -> Self {
-        if let Some((step, library)) = self.steps.iter_mut().find(|step| *step == PIP).zip(library) {
-            *step = format!("{PIP} {library}");
-        }
-        self
-    }
-
+impl Services<'_> {
     /// Returns the name of a process as a literal. The repositories of a team share a namespace, so only one can have `web`.
     fn name(&self, process: &str) -> String {
-        match (self.prefix, process) {
+        match (&self.destination.stack.repository.name, process) {
             (None, process) => quote(process),
             (Some(prefix), "web") => quote(prefix.as_str()),
             (Some(prefix), process) => quote(&format!("{prefix}-{process}")),
         }
     }
 
-    /// Returns the arguments of a service or job that runs a shell command.
-    fn run(&self, command: &str) -> String {
-        // A package is read-only, so libraries are installed into a copy.
-        let copy: &[&str] = if self.steps.is_empty() { &[] } else { &["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."] };
-        let copy = copy.iter().copied();
-        let script =
-            copy.chain(self.steps.iter().map(String::as_str)).chain([command]).collect::<Vec<_>>().join(" && ");
-        let workdir = if self.steps.is_empty() { "" } else { " process = process(workdir = \".\")," };
-        let script = quote(&script.replace('$', "$$"));
-        format!(
-            "    run = exec([\"sh\", \"-c\", {script}],\n        package = directory(\".\")),\n    memory = \"512MiB\",{workdir}"
-        )
+    /// Returns the arguments that services and jobs have alike. `command` is for a shell, and `options` are those of the container.
+    fn workload(&self, command: Option<&str>, mut options: Vec<String>) -> String {
+        let mut arguments = String::from(if self.generated.is_static {
+            "memory = \"64MiB\","
+        } else {
+            "memory = \"512MiB\", env_secrets = True,"
+        });
+        // A shell, npm or a script would ignore its stop signal as PID 1.
+        if !self.generated.dockerfile.is_empty() && !self.generated.is_static {
+            options.push("init = True".to_owned());
+        }
+        if let Some(directory) = self.generated.data {
+            options.push(format!("mounts = {{{}: \"data\"}}", quote(directory)));
+            arguments += &format!("\n    volumes = {{\"data\": volume(shared = {})}},", self.name("data"));
+        }
+        let command = command.map(|command| format!("[\"sh\", \"-c\", {}]", quote(&command.replace('$', "$$"))));
+        let container: Vec<String> = [self.image.to_owned()].into_iter().chain(command).chain(options).collect();
+        format!("    run = container({}),\n    {arguments}", container.join(", "))
     }
 
-    /// Generates a service definition. The `web` service gets a port.
-    fn service(&self, name: &str, command: &str, more: &str) -> String {
-        let grace = if self.starts_slowly { ", grace = \"5m\"" } else { "" };
-        let rest = match name {
-            "web" => format!(
-                "\n    # The program must listen on 0.0.0.0:$PORT.\n    \
-                 ports = {{\"http\": dynamic()}}, health = tcp(\"http\"{grace}),\n    \
-                 env = {{\"PORT\": \"$PORT_HTTP\", \"PYTHONUNBUFFERED\": \"1\"}},{}",
-                self.exposure.routes()
-            ),
-            _ => "\n    env = {\"PYTHONUNBUFFERED\": \"1\"},".to_owned(),
+    /// Returns a call of `service()`, with `more` arguments. The process `web` gets a port.
+    fn service(&self, process: &str, command: Option<&str>, more: &str) -> String {
+        /// The port of an image that exposes none, as on Cloud Run.
+        const DEFAULT_PORT: u16 = 8080;
+        let (mut options, mut rest) = (Vec::new(), String::new());
+        if process == "web" {
+            let exposure = self.destination.exposure;
+            options.extend(self.port.is_none().then(|| "image_port = \"http\"".to_owned()));
+            options.extend((exposure == Exposure::NodePort).then(|| "publish = {\"http\": dynamic()}".to_owned()));
+            rest =
+                format!("\n    ports = {{\"http\": {}}}, health = tcp(\"http\"),", self.port.unwrap_or(DEFAULT_PORT));
+            if !self.generated.is_static {
+                rest += "\n    # The program must listen on 0.0.0.0:$PORT.\n    env = {\"PORT\": \"$PORT_HTTP\"},";
+            }
+            rest += exposure.routes();
+        }
+        format!("service({},\n{}{more}{rest}\n)\n", self.name(process), self.workload(command, options))
+    }
+
+    fn procfile(&self, text: &str) -> Result<String, ProposeError> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let process = |line: &str| {
+            let (name, command) = line.split_once(':')?;
+            Some((Name::new(&name.trim().to_ascii_lowercase().replace('_', "-")).ok()?, command.trim().to_owned()))
         };
-        format!("service({},\n{}{more}{rest}\n)\n", self.name(name), self.run(command))
+        let processes = lines.map(process).collect::<Option<Vec<_>>>().filter(|processes| !processes.is_empty());
+        let processes = processes
+            .ok_or_else(|| ProposeError::new("invalid Procfile: expected lines like `web: python3 app.py`"))?;
+        let has_release = processes.iter().any(|(name, _)| *name == "release");
+        let release = self.name("release");
+        let after = if has_release { format!(" after = [job({release})],") } else { String::new() };
+        let declare = |(name, command): &(Name, String)| match name.as_str() {
+            "release" => format!("job({release},\n{}\n)\n", self.workload(Some(command), Vec::new())),
+            name => self.service(name, Some(command), &after),
+        };
+        Ok(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))
     }
 }
 

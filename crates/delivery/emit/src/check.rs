@@ -32,6 +32,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
     if unit.ports.keys().filter_map(|port| unit.published(port)).any(|publish| publish.loopback) {
         reject_agent_only_setting(service, Some("a port that is published on loopback"))?;
     }
+    reject_agent_only_setting(service, unit.has_optional_secrets().then_some("an optional secret, or env_secrets"))?;
     reject_agent_only_setting(service, unit.active.as_ref().map(|_| "the check `active`"))?;
     known.extend(unit.env.keys().cloned());
     for (at, argument) in unit.run.command().iter().enumerate() {

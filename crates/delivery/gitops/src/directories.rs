@@ -72,7 +72,7 @@ impl Directories {
         let mut on_wait = Some(on_wait);
         while !stop.load(Ordering::Relaxed) {
             for number in 0..count {
-                let file = File::create(self.root.join("locks").join(format!("{}.{number}", name.replace('/', "."))))?;
+                let file = File::create(self.lock_file(name, number))?;
                 if file.try_lock().is_ok() {
                     return Ok(file);
                 }
@@ -83,6 +83,36 @@ impl Directories {
             std::thread::sleep(Duration::from_millis(50));
         }
         Err(PushError::Cancelled)
+    }
+
+    /// Removes the build caches that are not in use, the least recently used one first, while the disk is short of space.
+    pub(crate) fn evict_builds(&self) {
+        const MAX_RESERVE: u64 = 10 << 30;
+        let is_short = || {
+            rustix::fs::statvfs(&self.root).is_ok_and(|disk| {
+                disk.f_bavail.saturating_mul(disk.f_frsize)
+                    < MAX_RESERVE.min((disk.f_blocks / 5).saturating_mul(disk.f_frsize))
+            })
+        };
+        let mut caches: Vec<_> = fs::read_dir(self.root.join("caches")).into_iter().flatten().flatten().collect();
+        caches.sort_by_cached_key(|cache| cache.metadata().and_then(|found| found.modified()).ok());
+        for cache in caches.iter().take_while(|_| is_short()) {
+            if let Some(team) = cache.file_name().to_string_lossy().strip_prefix("builds.")
+                && let Ok(lock) = File::create(self.lock_file(&Self::team_lock(team), 0))
+                && lock.try_lock().is_ok()
+            {
+                remove_tree(&cache.path());
+            }
+        }
+    }
+
+    /// Returns the name of the lock on the build cache of `team`; empty for the fleet.
+    pub(crate) fn team_lock(team: &str) -> String {
+        format!("team.{team}")
+    }
+
+    fn lock_file(&self, name: &str, number: usize) -> PathBuf {
+        self.root.join("locks").join(format!("{}.{number}", name.replace('/', ".")))
     }
 
     /// Removes the caches that have not been used for two weeks.

@@ -24,7 +24,8 @@ pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest}
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
 pub use auth::role::{InvalidRole, Role};
 pub use auth::secret::{
-    Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus, SecretValue, ServerKeyRequest,
+    BuildSecrets, BuildSecretsRequest, Done, NodeSecrets, SecretImport, SecretImportResponse, SecretList,
+    SecretRequest, SecretResponse, SecretStatus, SecretValue, ServerKeyRequest,
 };
 pub use auth::site_certificate::{CertificateState, CertificateStatus};
 pub use auth::sso::{

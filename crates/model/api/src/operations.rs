@@ -19,24 +19,25 @@ use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupRequest, BackupSelection,
-    Backups, BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
-    ClosureProgress, ClusterBackupKind, ClusterBackupStatus, DeniedCalls, DeviceAuthorization, DialBack, Done,
-    DrainReport, EndpointChanges, EndpointUpdate, EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest,
-    EvaluateResponse, Events, ExportedRecoveryKey, FilePart, Forecast, GitCredential, GitUser, GitopsSourceRequest,
-    GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunRequest,
-    JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, LoginOptions, LoginRequest,
-    LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample,
-    NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress, PastGeneration, PlanReport, Reach,
-    RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse,
-    RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases,
-    RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RepositoryCredentials,
-    RestorePreview, RestoreRequest, RolloutAction, RolloutHistory, RolloutResponse, RotateRequest, RouteList,
-    SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets, SecretList, SecretRequest, SecretResponse,
-    ServerKeyRequest, ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail,
-    ServiceEndpoints, ServiceExplanation, SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback,
-    Stacks, Status, SyncResponse, SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage,
-    UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
-    VolumeRelease, VolumeRemoval, Volumes,
+    Backups, BaseHistory, BaseRolloutResponse, BlockPage, BuildSecrets, BuildSecretsRequest, CaStatus, CallerStatus,
+    ClosureManifest, ClosurePeers, ClosureProgress, ClusterBackupKind, ClusterBackupStatus, DeniedCalls,
+    DeviceAuthorization, DialBack, Done, DrainReport, EndpointChanges, EndpointUpdate, EndpointWatch, EnrollRequest,
+    EnrollResponse, EvaluateRequest, EvaluateResponse, Events, ExportedRecoveryKey, FilePart, Forecast, GitCredential,
+    GitUser, GitopsSourceRequest, GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
+    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens,
+    LoginOptions, LoginRequest, LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses, NodeHistory,
+    NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress,
+    PastGeneration, PlanReport, Reach, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
+    RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest,
+    RelayBatch, RelayResponse, Releases, RenewRequest, RenewResponse, Replay, Repositories, Repository,
+    RepositoryChange, RepositoryCredentials, RestorePreview, RestoreRequest, RolloutAction, RolloutHistory,
+    RolloutResponse, RotateRequest, RouteList, SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets,
+    SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove,
+    Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation,
+    SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status, SyncResponse,
+    SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation,
+    UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, VolumeRemoval,
+    Volumes,
 };
 
 /// The query parameters of read operations.
@@ -302,7 +303,11 @@ operations! {
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);
     /// Sets the value of a secret.
     SetSecret(SecretRequest) -> SecretResponse = post("secret-set", "/v1/secrets", Deployer, Write);
-    /// Removes a secret; rejected while services use it.
+    /// Sets several secrets in one step.
+    ImportSecrets(SecretImport) -> SecretImportResponse = post("secret-import", "/v1/secret-imports", Deployer, Write);
+    /// Returns the secrets that a build mounts. Only a git endpoint may ask, for the user who pushes. It is audited.
+    GetBuildSecrets(BuildSecretsRequest) -> BuildSecrets = post("build-secrets", "/v1/git/build-secrets", Deployer, Write);
+    /// Removes a secret; rejected while services require it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "The secret's namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
     /// Returns the credentials for one registry from a pull secret, so that the client can pull an image. It is audited.

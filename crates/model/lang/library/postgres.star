@@ -77,7 +77,7 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     if version and replicas == 3:
         if "alpine" in image:
             fail("three replicas need a Debian variant of the official image, to which Patroni is added, or an image that has Patroni")
-        image = dockerfile_text(_PATRONI_DOCKERFILE % image)
+        image = dockerfile(text = _PATRONI_DOCKERFILE % image)
     own = _single(image, package, settings) if replicas == 1 else _replicated(name, image, package, settings, common)
     declare(name, common | own, options)
     host = host_of(name)

@@ -109,7 +109,6 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &container::CONTAINER,
     &task::TASK,
     &container::DOCKERFILE,
-    &container::DOCKERFILE_TEXT,
     &container::ARCHIVE,
     &mount::MOUNT,
     &mount::BIND,

@@ -89,6 +89,7 @@ pub fn node_config<'a>(
             lineage: None,
             secret_versions: BTreeMap::new(),
             restart: 0,
+            held: false,
             uses,
             size: None,
         };

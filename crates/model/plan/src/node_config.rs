@@ -153,6 +153,9 @@ pub struct PlannedReplica {
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
+    /// True if its container runs without its program and its checks, for one-off commands. It is never healthy then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
     /// Maps the unit's short service references to full names: `db` resolves to `shop/db` in the namespace `shop`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uses: BTreeMap<ServiceRef, ServiceName>,

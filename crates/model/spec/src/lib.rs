@@ -110,7 +110,7 @@ pub use workload::memory_limit::MemoryLimit;
 pub use workload::probe::{Health, Probe};
 pub use workload::restart_policy::RestartPolicy;
 pub use workload::schedule::{CalendarFields, InvalidSchedule, ParsedSchedule, Schedule};
-pub use workload::secret_variable::SecretVariable;
+pub use workload::secret_variable::{SecretVariable, ValuePart};
 pub use workload::service::Service;
 pub use workload::stop::{Stop, StopSignal, StopTarget};
 pub use workload::store::{Lineage, Membership, Store};

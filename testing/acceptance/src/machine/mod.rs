@@ -42,10 +42,15 @@ impl System {
             Self::Debian12 => (12, "platforms"),
             Self::Workstation => return None,
         };
-        let directory = PathBuf::from(format!("{}/../../target/tools/debian-{release}", env!("CARGO_MANIFEST_DIR")));
+        let directory = tools().join(format!("debian-{release}"));
         assert!(directory.join("installed").exists(), "there is no Debian {release}: run `testing/install {tier}`");
         Some(directory)
     }
+}
+
+/// Returns the directory into which `testing/install` installs.
+fn tools() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools")
 }
 
 /// A private network without a way out. Root on each of its machines can log in to the others by SSH.
@@ -80,6 +85,8 @@ pub struct Machine {
     /// Has the disk's image and the console's output.
     directory: TempDir,
     container: Option<Container>,
+    /// The slirp4netns that connects it to the internet.
+    uplink: Option<Child>,
 }
 
 impl Machine {
@@ -113,6 +120,7 @@ impl Machine {
             host,
             directory: TempDir::new().unwrap(),
             container: None,
+            uplink: None,
         };
         let disk = machine.disk();
         let created = match system.directory() {
@@ -225,6 +233,43 @@ impl Machine {
         wait_for("the registry", || shell.try_run("curl --fail 127.0.0.1:5000/v2/"));
     }
 
+    /// Adds the images of `testing/base-images` to the registry of [`Self::serve_registry`].
+    pub fn serve_base_images(&self) {
+        let directory = tools().join("base-images");
+        assert!(directory.join("installed").exists(), "there are no base images: run `testing/install platforms`");
+        let mut copy = Command::new("cp");
+        stdout_of(copy.arg("-r").arg(directory.join("data")).arg(self.shell().host_path("/root"))).unwrap();
+    }
+
+    /// Makes this machine the router through which a `client` with Debian 13 reaches what the host reaches, such as npm and PyPI.
+    pub fn share_internet(&mut self, client: &Self) {
+        require::program("slirp4netns");
+        let mut uplink = Command::new("setpriv");
+        uplink.args(["--pdeathsig", "KILL", "slirp4netns", "--mtu=65520", "--cidr=192.0.2.0/24", "--netns-type=path"]);
+        uplink.arg(self.network_namespace()).arg("uplink").stdout(Stdio::null()).stderr(Stdio::null());
+        self.uplink = Some(uplink.spawn().unwrap());
+        let shell = self.shell();
+        wait_for("the uplink", || shell.try_run("ip link set uplink up mtu 65520"));
+        let address = shell.run(
+            r"ip address add 192.0.2.100/24 dev uplink; ip route replace default via 192.0.2.2; echo 1 >/proc/sys/net/ipv4/ip_forward
+            nft 'table ip uplink { chain nat { type nat hook postrouting priority srcnat; oifname uplink masquerade; }; }'
+            ip -4 -brief address show dev eth0 | grep -o '[0-9.]*/' | tr -d '/\n'",
+        );
+        client.shell().run(&format!(
+            r"ip route replace default via {address}
+            printf '[Resolve]\nDNS=192.0.2.3\n' >>/etc/systemd/resolved.conf; systemctl restart systemd-resolved"
+        ));
+    }
+
+    /// Reboots the machine with a disk of this many GiB.
+    pub fn grow_disk(&mut self, size: u32) {
+        self.shell().run("sync -f /");
+        self.power_off();
+        let script = r#"e2fsck -fp "$0" || [ $? = 1 ]; resize2fs "$0" "$1""#;
+        stdout_of(Command::new("sh").args(["-ec", script]).arg(self.disk()).arg(format!("{size}G"))).unwrap();
+        self.power_on();
+    }
+
     /// Lets the registry of [`Self::serve_registry`] at `address` take the place of Docker Hub for pushes to this machine.
     pub fn use_registry(&self, address: impl Display) {
         self.shell().run(&format!(
@@ -260,6 +305,9 @@ impl Drop for Machine {
         // Without this, unmounting would first write out all that is about to be deleted.
         let _ = self.try_shell().map(drop_unflushed_writes);
         self.container = None;
+        if let Some(mut uplink) = self.uplink.take() {
+            let _ = uplink.kill().and_then(|()| uplink.wait());
+        }
         self.network.hosts.borrow_mut().remove(self.host);
     }
 }

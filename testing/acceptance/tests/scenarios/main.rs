@@ -4,6 +4,7 @@ mod compose;
 mod conditions;
 mod debian;
 mod floating_ip;
+mod frameworks;
 mod library;
 mod network;
 mod nixos;

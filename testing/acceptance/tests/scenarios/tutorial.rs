@@ -32,7 +32,7 @@ mod platforms {
         fn prepare() -> Self {
             require::programs(&["git", "curl", "pg_ctlcluster"]);
             let network = Network::new();
-            let [vps, operator, bob] =
+            let [vps, operator, mut bob] =
                 [("vps", VPS), ("laptop", "203.0.113.2"), ("bob", BOB)].map(|(name, address)| {
                     let system = if address == VPS { System::Debian13 } else { System::Workstation };
                     let machine = Machine::with_system(&network, name, system);
@@ -49,14 +49,17 @@ mod platforms {
                 fs::write(shell.host_path("/etc/ssl/certs/ca-certificates.crt"), fs::read(root).unwrap()).unwrap();
             }
             bob.serve_registry("library/postgres:17-bookworm", &build_image(&["postgres"]));
+            bob.serve_base_images();
             vps.use_registry(BOB);
+            bob.share_internet(&vps);
 
             operator.copy_program();
             for shell in [operator.shell(), bob.shell()] {
                 shell.run("git config --global user.name Somebody; git config --global user.email me@example.com; git init -b main app");
                 fs::write(shell.host_path("/root/app/app.py"), include_str!("../../tutorial/app.py")).unwrap();
                 shell.run(
-                    "cd app; echo 'web: python3 app.py' >Procfile; echo 0 >release; git add .; git commit -m First",
+                    "cd app; echo psycopg2-binary >requirements.txt; echo 0 >release
+                    git add .; git commit -m First",
                 );
             }
             let key = bob
@@ -72,6 +75,8 @@ mod platforms {
                 match block.split_once('\n').unwrap() {
                     ("console", transcript) => self.replay(transcript),
                     ("python", code) if code.starts_with("# icefield.star\n") => {
+                        let dockerfile = self.operator.shell().run("cat app/Dockerfile");
+                        fs::write(self.bob.shell().host_path("/root/app/Dockerfile"), dockerfile).unwrap();
                         for machine in [&self.operator, &self.bob] {
                             fs::write(machine.shell().host_path("/root/app/icefield.star"), code).unwrap();
                         }

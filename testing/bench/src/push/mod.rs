@@ -1,5 +1,6 @@
 //! Deploys by `git push`, with the real git and ssh against a server with TLS, its endpoint and one agent.
 
+pub(crate) mod image;
 mod large;
 mod user;
 

@@ -56,7 +56,7 @@ pub(crate) fn check_values(
     let named: BTreeMap<&ServiceName, &Unit> = services.map(|(name, service)| (name, &service.unit)).collect();
     for (replica, values) in values {
         let Some(unit) = named.get(&replica.service) else { continue };
-        let newest = unit.secret_variables().filter_map(|(_, secret)| newest(state, secret));
+        let newest = unit.secret_variables().filter_map(|(_, secret, _)| newest(state, secret));
         let newest: BTreeMap<SecretVersion, String> =
             newest.map(|(number, value)| (number, value.to_owned())).collect();
         if newest != *values {

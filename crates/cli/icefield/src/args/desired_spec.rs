@@ -15,7 +15,7 @@ use super::build::BuildArgs;
 use super::builders::BuildersArgs;
 use crate::args::{ClusterArgs, SourceArgs, StackArgs};
 use crate::build_view::BuildView;
-use crate::compose::{ComposeArgs, Prerequisites, default_stack, initial_fleet};
+use crate::compose::{ComposeArgs, Prerequisites, build_secrets, default_stack, initial_fleet};
 use crate::platform::{Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
 use crate::selection::Selection;
 use crate::source::{Evaluated, Source, variables};
@@ -106,7 +106,9 @@ impl DesiredSpecArgs {
                 prerequisites.namespace = Some(team.namespace.clone());
                 if source.project_name().is_some() && prerequisites.fleet.is_none() {
                     let has_gateway = connect::runtime()?.block_on(client.routes())?.domain.is_some();
-                    source.deploy_project_as(&stack.name, has_gateway);
+                    let secrets = connect::runtime()?.block_on(client.secrets())?.secrets.into_iter();
+                    let own = secrets.filter(|secret| secret.namespace == prerequisites.namespace);
+                    source.deploy_project_as(&stack.name, has_gateway, own.map(|secret| secret.name).collect());
                 }
                 source = source.with_team(Some(team));
                 // Releases show their variables, and those of a Compose project may be the values of secrets.
@@ -123,6 +125,7 @@ impl DesiredSpecArgs {
                 bases = false;
             }
             let mut options = build.for_nodes(builders, cluster, (&spec, stack.as_ref().map(|stack| &stack.name)))?;
+            options.secrets = build_secrets(&prerequisites.secrets);
             options.live_binds = stack.is_none() && connect::is_dev_source(cluster, source.path())?;
             options.build(&mut spec, &Scope { directory: source.directory(), bases }, &BuildView::new(build.logs))?;
             if stack.is_some() { spec.into_workloads() } else { spec }

@@ -6,8 +6,9 @@ use clap::Args;
 use icefield_command::paint::style;
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::FILE_NAMES;
+use icefield_compose::dockerfile::IGNORED_FILES;
 use icefield_compose::notes::Severity;
-use icefield_compose::propose::{Exposure, Proposal, propose, restart_warning};
+use icefield_compose::propose::{Destination, Exposure, Proposal, propose, restart_warning};
 use icefield_compose::starlark::valid_name;
 use icefield_spec::{RepositoryName, StackName};
 
@@ -18,8 +19,8 @@ use crate::source::Source;
 
 /// Writes icefield.star for the project in a directory
 ///
-/// Detects a Compose file, a Dockerfile, a Procfile, a flake, a Node or Python program, or a static site, as `git push` does. The NixOS
-/// hosts of a flake become nodes, as with `icefield import`. An existing file is never overwritten.
+/// Detects a Compose file, a Dockerfile, a Procfile, a flake, a Node, Python or Go program, or a static site, as `git push` does. If that
+/// generates a Dockerfile, it is written too. The NixOS hosts of a flake become nodes, as with `icefield import`. An existing file is never overwritten.
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
     /// The project's directory
@@ -46,11 +47,21 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
             .map_err(|error| CommandError::caused_by("cannot name the project", &error).hint("pass --name"))?,
     };
     let files = ComposeDirectory::confined(directory.clone());
+    let destination =
+        Destination { stack: &StackName { repository, branch: None }, exposure: Exposure::Route, push: None };
+    let mut written = file.display().to_string();
     let proposal =
-        propose(&StackName { repository, branch: None }, &files, &mut BTreeMap::new(), Exposure::Route, None)
-            .map_err(|error| CommandError::from_lines(&error))?;
+        propose(&destination, &files, &mut BTreeMap::new()).map_err(|error| CommandError::from_lines(&error))?;
     let (found, starlark, mut warnings) = match proposal {
-        Proposal::Application { found, starlark, warnings } => (found, starlark, warnings),
+        Proposal::Application { found, starlark, dockerfile, warnings } => {
+            let more =
+                dockerfile.iter().flat_map(|text| [("Dockerfile", text.as_str()), (".dockerignore", IGNORED_FILES)]);
+            for (name, text) in more.filter(|(name, _)| fs::symlink_metadata(given.join(name)).is_err()) {
+                import::write(Some(&given.join(name)), text)?;
+                written += &format!(", {name}");
+            }
+            (found, starlark, warnings)
+        }
         Proposal::Compose { found, starlark, notes } => {
             let mut warnings = notes.lines(Severity::Doubtful);
             warnings.push(format!(
@@ -67,7 +78,7 @@ pub(crate) fn run(arguments: &InitArgs) -> Result<u8, CommandError> {
     let evaluated = Source::generated(&directory, starlark)
         .load()
         .map_err(|error| error.hint("edit it, and run `icefield check`"))?;
-    output::line(&format!("{} found {found}, and wrote {}", style("✓").green(), file.display()))?;
+    output::line(&format!("{} found {found}, and wrote {written}", style("✓").green()))?;
     warnings.extend(restart_warning(&evaluated.spec));
     let is_dotenv = |path: &PathBuf| path.to_string_lossy().contains(".env") && path.exists();
     if FILE_NAMES.contains(&found) && files.into_accessed().iter().any(is_dotenv) {

@@ -1,17 +1,19 @@
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use icefield_api::operations::GetCaller;
-use icefield_api::{SecretRequest, SecretValue};
+use icefield_api::operations::{GetCaller, ImportSecrets};
+use icefield_api::{SecretImport, SecretImportResponse, SecretRequest, SecretValue};
 use icefield_client::Client;
 use icefield_command::CommandError;
+use icefield_compose::compose::{MAX_FILE_SIZE, parse_env_file};
 use icefield_spec::{Name, SecretName, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::{connect, output, render};
 
-/// Sets, lists or removes passwords and other secrets
+/// Sets, imports or lists passwords and other secrets
 ///
 /// A file refers to a secret with `secret("NAME")` and never contains its value. Secrets are write-only: they are sent only to the nodes
 /// that run a service which uses them.
@@ -36,12 +38,23 @@ enum SecretCommand {
         #[arg(long)]
         file: Option<PathBuf>,
     },
+    /// Stores each variable of an environment file as a secret of the same name
+    ///
+    /// Pushed applications get them as variables. The services that use any are rolled out once. Other secrets stay as they are.
+    Import {
+        /// The file, in the syntax of Compose's .env; - for stdin
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        /// The application's namespace; by default your token's only one, or else the services without a namespace
+        #[arg(long, value_name = "NAME")]
+        namespace: Option<Name>,
+    },
     /// Lists the secrets, and the services that use them
     List {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Removes a secret that no service uses
+    /// Removes a secret that no service requires
     Remove {
         /// The secret's name
         name: SecretName,
@@ -55,49 +68,108 @@ enum SecretCommand {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, CommandError> {
-    let client = connect::require(cluster)?;
-    connect::runtime()?.block_on(async {
-        match &arguments.command {
-            SecretCommand::Set { name, namespace, file } => {
-                let value = value(file.as_ref())?;
-                let namespace = resolve_namespace(&client, namespace.clone()).await?;
-                let request = SecretRequest { name: name.clone(), namespace, value };
-                let response = client.set_secret(&request).await?;
-                let version = response.version;
-                let of = |what: &str, names: &[ServiceName]| match names {
-                    [] => String::new(),
-                    names => {
-                        format!("; {what} {}", names.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "))
-                    }
-                };
-                output::line(&match response.changed {
-                    false => format!("{name} is unchanged (version {version})"),
-                    true => format!(
-                        "{name} is set (version {version}){}{}",
-                        of("updating", &response.services),
-                        of("pending until the next apply for", &response.kept)
-                    ),
-                })?;
-                if response.changed && !response.kept.is_empty() {
-                    output::line("until then, a server that accepts all versions in use still accepts the old one")?;
-                }
+    connect::runtime()?.block_on(execute(&connect::require(cluster)?, arguments))
+}
+
+impl SecretArgs {
+    /// True if the command reads a file instead of stdin.
+    #[cfg(feature = "linux")]
+    pub(crate) fn names_file(&self) -> bool {
+        match &self.command {
+            SecretCommand::Set { file, .. } => file.is_some(),
+            SecretCommand::Import { file, .. } => file != Path::new("-"),
+            SecretCommand::List { .. } | SecretCommand::Remove { .. } => false,
+        }
+    }
+}
+
+/// Runs the command with the permissions of `client`.
+pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u8, CommandError> {
+    match &arguments.command {
+        SecretCommand::Import { file, namespace } => import(client, file, namespace.clone()).await?,
+        SecretCommand::Set { name, namespace, file } => {
+            let value = value(file.as_ref())?;
+            let namespace = resolve_namespace(client, namespace.clone()).await?;
+            let request = SecretRequest { name: name.clone(), namespace, value };
+            let response = client.set_secret(&request).await?;
+            let version = response.version;
+            output::line(&match response.changed {
+                false => format!("{name} is unchanged (version {version})"),
+                true => format!("{name} is set (version {version}){}", consumers(&response.services, &response.kept)),
+            })?;
+            if response.changed && name.is_variable() {
+                hint_at_namespace(request.namespace.as_ref(), &response.services)?;
             }
-            SecretCommand::List { json } => {
-                let list = client.secrets().await?;
-                if json.json {
-                    output::json(&list)?;
-                } else {
-                    output::print(&render::secrets(&list.secrets))?;
-                }
-            }
-            SecretCommand::Remove { name, namespace, force } => {
-                let namespace = resolve_namespace(&client, namespace.clone()).await?;
-                client.remove_secret(name, namespace.as_ref(), *force).await?;
-                output::line(&format!("removed {name}"))?;
+            if response.changed && !response.kept.is_empty() {
+                output::line("until then, a server that accepts all versions in use still accepts the old one")?;
             }
         }
-        Ok(0)
-    })
+        SecretCommand::List { json } => {
+            let list = client.secrets().await?;
+            if json.json {
+                output::json(&list)?;
+            } else {
+                output::print(&render::secrets(&list.secrets))?;
+            }
+        }
+        SecretCommand::Remove { name, namespace, force } => {
+            let namespace = resolve_namespace(client, namespace.clone()).await?;
+            client.remove_secret(name, namespace.as_ref(), *force).await?;
+            output::line(&format!("removed {name}"))?;
+        }
+    }
+    Ok(0)
+}
+
+async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result<(), CommandError> {
+    let unreadable =
+        |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot read {}", file.display()), error);
+    let input: Box<dyn Read> = match file == Path::new("-") {
+        true if std::io::stdin().is_terminal() => return Err(CommandError::new("name a file, such as .env")),
+        true => Box::new(std::io::stdin()),
+        false => Box::new(std::fs::File::open(file).map_err(|error| unreadable(&error))?),
+    };
+    // The servers reject what is too large, so nothing is stored cut off.
+    let text = std::io::read_to_string(input.take(MAX_FILE_SIZE as u64 + 1)).map_err(|error| unreadable(&error))?;
+    if text.len() > MAX_FILE_SIZE {
+        return Err(CommandError::new(format!("{} is larger than 1 MiB", file.display())));
+    }
+    let mut values = BTreeMap::new();
+    for (name, value) in parse_env_file(&file.to_string_lossy(), &text).map_err(|error| unreadable(&error))? {
+        values.insert(SecretName::new(&name).map_err(|error| unreadable(&error))?, value.into_bytes().into());
+    }
+    if values.is_empty() {
+        return Err(CommandError::new(format!("{} has no variables", file.display())));
+    }
+    let request = SecretImport { namespace: resolve_namespace(client, namespace).await?, values };
+    let SecretImportResponse { changed, services, kept, .. } = client.call(ImportSecrets, [], &request).await?;
+    let unchanged = request.values.len() - changed.len();
+    let set = if changed.is_empty() { "nothing is set".to_owned() } else { listed("set", &changed).split_off(2) };
+    output::line(&format!("{set}; {unchanged} unchanged{}", consumers(&services, &kept)))?;
+    for name in changed.iter().filter(|name| !name.is_variable()) {
+        output::line(&format!("{name} is not named like a variable, so only services that name it get it"))?;
+    }
+    hint_at_namespace(request.namespace.as_ref(), &services)
+}
+
+/// Returns a clause that lists `names`; nothing if there are none.
+fn listed(what: &str, names: &[impl ToString]) -> String {
+    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+    if names.is_empty() { String::new() } else { format!("; {what} {}", names.join(", ")) }
+}
+
+fn consumers(now: &[ServiceName], later: &[ServiceName]) -> String {
+    listed("updating", now) + &listed("pending until the next apply for", later)
+}
+
+/// Warns of variables that no pushed application can get.
+fn hint_at_namespace(namespace: Option<&Name>, users: &[ServiceName]) -> Result<(), CommandError> {
+    if namespace.is_some() || !users.is_empty() {
+        return Ok(());
+    }
+    output::line(
+        "only services without a namespace can use this; for a pushed application, add --namespace APPLICATION",
+    )
 }
 
 /// Returns `namespace`, or else the team of a caller who has only one.

@@ -13,8 +13,8 @@ use icefield_compose::compose::{MAX_FILE_SIZE, ProjectEntry, ProjectFiles};
 pub(crate) struct ComposeDirectory {
     /// The canonical path of the project's directory.
     directory: PathBuf,
-    /// True if not even an explicit path may leave the directory.
-    is_confined: bool,
+    /// The directory that not even an explicit path may leave, if any.
+    root: Option<PathBuf>,
     stdin: Option<&'static str>,
     accessed: RefCell<BTreeSet<PathBuf>>,
 }
@@ -22,12 +22,17 @@ pub(crate) struct ComposeDirectory {
 impl ComposeDirectory {
     /// Opens a project that somebody has pushed.
     pub(crate) fn confined(directory: PathBuf) -> Self {
-        Self { is_confined: true, ..Self::local(directory, None) }
+        Self::in_repository(directory.clone(), directory)
+    }
+
+    /// Like [`Self::confined`], for a project that may use all files below `root`.
+    pub(crate) fn in_repository(directory: PathBuf, root: PathBuf) -> Self {
+        Self { root: Some(root), ..Self::local(directory, None) }
     }
 
     /// Opens a project of the user. `stdin` is the content of the file `-`.
     pub(super) fn local(directory: PathBuf, stdin: Option<&'static str>) -> Self {
-        Self { directory, is_confined: false, stdin, accessed: RefCell::default() }
+        Self { directory, root: None, stdin, accessed: RefCell::default() }
     }
 
     /// Returns the files that were read or looked for. A change to any of them can change the project.
@@ -47,8 +52,8 @@ impl ComposeDirectory {
     /// Reads a file of at most `limit` bytes. Rejects pipes and devices, which could block forever.
     pub(super) fn read_bytes(&self, path: &str, limit: usize) -> io::Result<Vec<u8>> {
         let real = fs::canonicalize(self.locate(path))?;
-        let may_leave = !self.is_confined && ["/", "../", "~/"].iter().any(|start| path.starts_with(start));
-        if !may_leave && !real.starts_with(&self.directory) {
+        let may_leave = self.root.is_none() && ["/", "../", "~/"].iter().any(|start| path.starts_with(start));
+        if !may_leave && !real.starts_with(self.root.as_ref().unwrap_or(&self.directory)) {
             return Err(io::Error::other(format!("{path} leads outside the project")));
         }
         let found = fs::metadata(&real)?;

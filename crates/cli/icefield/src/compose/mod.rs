@@ -3,7 +3,7 @@
 mod files;
 mod stack;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -125,7 +125,8 @@ impl ComposeProject {
     }
 
     /// Adapts the conversion to the cluster and the stack, as a push does.
-    pub(crate) fn deploy_as(&mut self, stack: &StackName, has_gateway: bool) {
+    pub(crate) fn deploy_as(&mut self, stack: &StackName, has_gateway: bool, secrets: BTreeSet<SecretName>) {
+        self.options.secrets = Some(secrets);
         self.options.has_gateway = has_gateway;
         self.options.is_branch = stack.branch.is_some();
     }
@@ -137,6 +138,12 @@ impl ComposeProject {
     /// Returns a new view of the files, which records those that are accessed.
     pub(crate) fn files(&self) -> ComposeDirectory {
         ComposeDirectory::local(self.options.directory.clone(), self.stdin)
+    }
+
+    /// Converts the project before the cluster's secrets are known, which may have what its files lack.
+    pub(crate) fn convert_provisionally(&self) -> Result<ComposeConversion, CommandError> {
+        let options = ComposeOptions { is_provisional: true, ..self.options.clone() };
+        self.convert(&self.files()).or_else(|error| convert(&options, &self.files()).map_err(|_| error))
     }
 
     pub(crate) fn convert(&self, files: &ComposeDirectory) -> Result<ComposeConversion, CommandError> {
@@ -161,9 +168,14 @@ pub(crate) fn read_secrets(
                 files.read_bytes(path, SecretValue::MAX_BYTES).map_err(|error| failed(&error))?
             }
         };
-        secrets.insert(SecretName::new(name).map_err(|error| failed(&error))?, bytes.into());
+        secrets.insert(name.clone(), bytes.into());
     }
     Ok(secrets)
+}
+
+/// Returns a project's secrets as its Dockerfiles may mount them.
+pub(crate) fn build_secrets(secrets: &ProjectSecrets) -> icefield_build::BuildSecrets {
+    secrets.iter().map(|(name, value)| (name.clone(), (Default::default(), value.clone()))).collect()
 }
 
 fn canonical(path: &Path) -> Result<PathBuf, CommandError> {

@@ -4,7 +4,7 @@ use icefield_api::{ApplyRequest, PlanReport, SecretRequest};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_compose::starlark::quote;
-use icefield_spec::{Name, SecretName, Spec, StackName};
+use icefield_spec::{Name, SecretName, SecretVariable, Spec, StackName};
 
 use super::ProjectSecrets;
 use crate::args::ClusterArgs;
@@ -70,7 +70,7 @@ impl Prerequisites {
         Ok(icefield_cluster::view::offline_report(&whole.resolve()).0)
     }
 
-    /// Removes the files with secrets that are not stored yet from `spec`, so that `plan` needs to change nothing. Returns true if there
+    /// Removes the need for secrets that are not stored yet from `spec`, so that `plan` needs to change nothing. Returns true if there
     /// were any.
     async fn omit_new_secrets(&self, client: &Client, spec: &mut Spec) -> Result<bool, CommandError> {
         if self.secrets.is_empty() {
@@ -83,6 +83,11 @@ impl Prerequisites {
         let services = spec.services.values_mut().map(|service| &mut service.unit);
         for unit in services.chain(spec.jobs.values_mut().map(|job| &mut job.unit)) {
             unit.files.retain(|_, file| !file.secrets().iter().any(|name| new.contains(&name)));
+            for variable in unit.secret_env.values_mut() {
+                if let Some((name, _)) = variable.secrets().into_iter().find(|(name, _)| new.contains(name)) {
+                    *variable = SecretVariable::Optional { optional: name.clone() };
+                }
+            }
         }
         Ok(!new.is_empty())
     }

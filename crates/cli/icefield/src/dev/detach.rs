@@ -18,8 +18,10 @@ use super::session::{Options, already_running, reject_second_cluster};
 use crate::args::build::build_services;
 use crate::commands::apply::follow;
 use crate::commands::dashboard;
+use crate::compose::build_secrets;
 use crate::open_files::set_cloexec_on_inherited_fds;
 use crate::render::LiveText;
+use crate::source::Evaluated;
 use crate::{connect, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -27,11 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Starts the cluster in the background and waits until all of it is healthy, for `limit` at most.
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
     // Errors in the file are shown here, and not in the log of the background process.
-    let mut spec = options.source.load()?.spec;
+    let Evaluated { mut spec, secrets, .. } = options.source.load()?;
     for line in skip_unrunnable(&mut spec, &local_drivers(&options.build.nix))? {
         output::line(&line)?;
     }
-    build_services(&mut spec, options.source.directory(), &options.build)?;
+    let build = icefield_build::BuildOptions { secrets: build_secrets(&secrets), ..options.build.clone() };
+    build_services(&mut spec, options.source.directory(), &build)?;
     spec.make_gateways_local();
     spec.add_local_gateway();
     let spec = spec.resolve();

@@ -24,6 +24,7 @@ use super::published::PublishedPorts;
 use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
 use crate::commands::dashboard;
+use crate::compose::build_secrets;
 use crate::output::Terminal;
 use crate::render;
 use crate::render::LiveText;
@@ -63,7 +64,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     }
     let view = BuildView::new(options.build.logs);
     let scope = Scope { directory: options.source.directory(), bases: false };
-    let BuildOutput { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
+    let build = BuildOptions { secrets: build_secrets(&evaluated.secrets), ..options.build.clone() };
+    let BuildOutput { watched, .. } = build.build(&mut evaluated.spec, &scope, &view)?;
     evaluated.files.extend(watched);
     let nodes = nodes_to_start(&evaluated.spec, options.sample)?;
     reject_second_cluster(options)?;
@@ -269,6 +271,7 @@ impl Session<'_> {
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
+            build.secrets = build_secrets(&evaluated.secrets);
             let built = skip_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix))
                 .map_err(BuildFailure::from)
                 .and_then(|left_out| {

@@ -14,8 +14,7 @@ pub fn image_of(run: &Run) -> String {
         Run::Container(container) => match &container.image {
             Image::Registry(name) => name.clone(),
             Image::Archive { archive } => format!("archive:{archive}"),
-            Image::DockerfileText { .. } => "dockerfile:-".to_owned(),
-            Image::Dockerfile(dockerfile) => format!("dockerfile:{}", dockerfile.context),
+            Image::Dockerfile(dockerfile) => format!("dockerfile:{}", dockerfile.context.as_deref().unwrap_or("-")),
             Image::Nix { .. } => "nix:image".into(),
         },
         _ => run.command().first().map_or_else(|| run.kind().into(), |program| format!("{}:{program}", run.kind())),

@@ -80,7 +80,9 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
                 found.push(change(path, old, new));
             }
             let added = new_entries.keys().filter(|key| !old_entries.contains_key(*key));
-            for key in old_entries.keys().chain(added) {
+            // Another digest says that the layers of an image are others.
+            let is_other_image = path.ends_with(".stored") && old_entries.get("digest") != new_entries.get("digest");
+            for key in old_entries.keys().chain(added).filter(|key| !is_other_image || *key != "systems") {
                 walk(found, &join(path, key), old_entries.get(key), new_entries.get(key));
             }
         }
@@ -272,6 +274,14 @@ mod tests {
         walk(&mut entries, "list", Some(&old), Some(&new));
         let entries: Vec<String> = entries.iter().map(ToString::to_string).collect();
         assert!(entries.len() == 2 && entries[0].contains('X') && entries[1].contains('Y'), "{entries:?}");
+    }
+
+    #[test]
+    fn another_image_is_one_line() {
+        let image =
+            |id: &str| serde_json::json!({"run": {"stored": {"digest": id, "systems": {"x": {"layers": [id]}}}}});
+        let changes: Vec<String> = fields(&image("a"), &image("b")).iter().map(ToString::to_string).collect();
+        assert_eq!(changes, ["run.stored.digest a → b"]);
     }
 
     #[test]

@@ -74,3 +74,22 @@ fn clients_change_over_while_the_server_accepts_both_passwords() {
     world.rollout_action(RolloutAction::Undo);
     assert_eq!(accept(&mut world), [1, 2]);
 }
+
+#[test]
+fn a_service_with_env_secrets_follows_the_variables_of_its_own_namespace() {
+    let mut world = settled();
+    let mut web = service("v1", 1);
+    web.unit.env_secrets = true;
+    world.apply(&spec(2, &[("web", web)]));
+    let mut change = |step| {
+        world.propose(Command::Secret { at: world.time(), step });
+        world.until(60_000, World::is_settled);
+        let given = view::secrets_of(&world.state, &world.node_of("web/0").or(world.node_of("web/1")).unwrap()).len();
+        let names = world.state.spec.as_ref().unwrap().services["web"].unit.secrets.keys();
+        (names.map(ToString::to_string).collect::<Vec<_>>().join(" "), given)
+    };
+    let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: String::new() };
+    let values = ["API_KEY", "DSN", "backup-key", "other/THEIRS"].map(|id| (id.parse().unwrap(), sealed.clone()));
+    assert_eq!(change(SecretStep::Import { values: values.into(), by: String::new() }), ("API_KEY DSN".into(), 2));
+    assert_eq!(change(SecretStep::Remove { id: "DSN".parse().unwrap(), force: false }), ("API_KEY".into(), 1));
+}

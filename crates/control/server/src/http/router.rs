@@ -109,6 +109,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ListRoutes, routes::list),
         route(ListSecrets, secrets::list),
         route(SetSecret, secrets::set),
+        route(ImportSecrets, secrets::import),
+        route(GetBuildSecrets, secrets::for_build),
         route(RemoveSecret, secrets::remove),
         route(GetRegistryLogin, secrets::registry_login),
         route(GetNodeSecrets, secrets::of_node),

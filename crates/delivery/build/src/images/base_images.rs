@@ -10,7 +10,7 @@ use parse_dockerfile::{Flag, Instruction, parse};
 
 /// Returns `dockerfile` with each image name after `FROM`, `COPY --from=` and `RUN --mount=from=` replaced by the result of `rename`.
 /// `arguments` are the values of the build's `ARG`s. References to stages get the spelling of their declarations, and `--link` is dropped.
-/// Bind mounts become `nosuid`.
+/// Bind mounts become `nosuid`, and a secret that is mounted as a variable is exported from its file.
 ///
 /// Names for which `rename` returns `None` stay, and so does a file that cannot be parsed: Podman reports what is wrong with them.
 pub(super) fn rename_images(
@@ -33,6 +33,30 @@ pub(super) fn rename_images(
     renamed
 }
 
+/// Returns the syntax in `dockerfile` that needs the newest Podman, after that major and minor version; `None` if Podman 4.3 has all of it.
+pub(super) fn newest_feature(dockerfile: &str) -> Option<([u32; 2], &'static str)> {
+    const FLAGS: [([u32; 2], &str); 3] = [([5, 5], "--parents"), ([5, 3], "--exclude"), ([4, 8], "--checksum")];
+    let plain = without_here_documents(dockerfile);
+    let instructions = parse(&plain).map(|parsed| parsed.instructions).unwrap_or_default();
+    let is_used = |name: &str| {
+        let copies = instructions.iter().filter(|instruction| !matches!(instruction, Instruction::Run(_)));
+        copies.flat_map(flags_of).any(|flag| name.strip_prefix("--") == Some(&flag.name.value))
+    };
+    let has_here_document =
+        plain.lines().zip(dockerfile.lines()).any(|(plain, line)| plain.trim().is_empty() && !line.trim().is_empty());
+    FLAGS.into_iter().find(|(_, flag)| is_used(flag)).or(has_here_document.then_some(([4, 8], "a here-document")))
+}
+
+fn flags_of<'a, 'b>(instruction: &'a Instruction<'b>) -> &'a [Flag<'b>] {
+    match instruction {
+        Instruction::Add(add) => &add.options,
+        Instruction::Copy(copy) => &copy.options,
+        Instruction::Healthcheck(check) => &check.options,
+        Instruction::Run(run) => &run.options,
+        _ => &[],
+    }
+}
+
 /// The replacement for a part of a Dockerfile.
 enum Edit {
     /// The full name of this image.
@@ -41,8 +65,8 @@ enum Edit {
 }
 
 /// Returns the parts that Podman would misread, in the order of the file.
-fn find_edits(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Range<usize>, Edit)> {
-    let dockerfile = &without_here_documents(dockerfile);
+fn find_edits(original: &str, arguments: &BTreeMap<String, String>) -> Vec<(Range<usize>, Edit)> {
+    let dockerfile = &without_here_documents(original);
     let Ok(parsed) = parse(dockerfile) else { return Vec::new() };
     let mut variables = arguments.clone();
     for word in parsed.global_args().flat_map(|line| shlex::split(&line.arguments.value)).flatten() {
@@ -66,15 +90,9 @@ fn find_edits(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Ra
         let name = expand(&image.value.replace('"', ""), &variables);
         edits.extend(name.map(|name| (image.span.clone(), resolve(name, &earlier_stages))));
         earlier_stages.extend(stage.from.as_.iter().map(|(_, name)| &*name.value));
-        let flags = stage.instructions.iter().flat_map(|instruction| match instruction {
-            Instruction::Add(add) => &add.options[..],
-            Instruction::Copy(copy) => &copy.options[..],
-            Instruction::Run(run) => &run.options[..],
-            _ => &[],
-        });
-        for flag in flags {
-            // It lets BuildKit reuse more layers. Podman before 5.6 rejects it.
-            if flag.name.value == "link" {
+        for flag in stage.instructions.iter().flat_map(flags_of) {
+            // Older versions of Podman reject these. One lets BuildKit reuse more layers, and agents check often at first anyway.
+            if flag.name.value == "link" || flag.name.value == "start-interval" {
                 edits.push((flag.span(), Edit::Text(String::new())));
             }
             let source = source_of(flag, dockerfile).filter(|(_, name)| name.parse::<usize>().is_err());
@@ -84,7 +102,37 @@ fn find_edits(dockerfile: &str, arguments: &BTreeMap<String, String>) -> Vec<(Ra
                 edits.push((flag.span().end..flag.span().end, Edit::Text(",nosuid".into())));
             }
         }
+        edits.extend(stage.instructions.iter().flat_map(|step| export_secrets(flags_of(step), original)));
     }
+    edits.sort_by_key(|(span, _)| span.start);
+    edits
+}
+
+/// Returns the edits that take the place of `--mount=type=secret,env=NAME` among the `flags` of a step, which Podman 5.4 rejects. There
+/// are none if no shell runs the step.
+fn export_secrets(flags: &[Flag<'_>], dockerfile: &str) -> Vec<(Range<usize>, Edit)> {
+    let (mut edits, mut exports) = (Vec::new(), String::new());
+    for flag in flags {
+        let fields: Vec<&str> = flag.value.iter().flat_map(|value| value.value.split(',')).collect();
+        let field = |key: &str| fields.iter().find_map(|field| field.strip_prefix(key));
+        if let (Some("secret"), Some(name), Some(id)) = (field("type="), field("env="), field("id=")) {
+            let file = field("target=").map_or_else(|| format!("/run/secrets/{id}"), str::to_owned);
+            exports += &format!(" [ ! -f {file} ] || export {name}=\"$(cat {file})\";");
+            let others: Vec<&str> = fields.iter().copied().filter(|field| !field.starts_with("env=")).collect();
+            // The default mode would hide the file from the step's `USER`.
+            let mode = if field("mode=").is_none() { ",mode=0444" } else { "" };
+            edits.push((flag.span(), Edit::Text(format!("--mount={}{mode}", others.join(",")))));
+        }
+    }
+    let Some(mut start) = flags.last().map(|flag| flag.span().end).filter(|_| !edits.is_empty()) else { return edits };
+    let command = dockerfile[start..].trim_start_matches([' ', '\t', '\\', '\r', '\n']);
+    if let Some((_, script)) = command.strip_prefix("<<").and_then(|rest| rest.split_once('\n')) {
+        (start, exports) = (dockerfile.len() - script.len(), exports + "\n");
+    }
+    if command.starts_with("[\"") || dockerfile[start..].starts_with("#!") {
+        return Vec::new();
+    }
+    edits.push((start..start, Edit::Text(exports)));
     edits
 }
 
@@ -228,6 +276,24 @@ COPY --chown=1 --from=prom/prometheus /c /c
             marked("FROM a\nRUN --mount=target=/b,from=b c"),
             "FROM <a>\nRUN --mount=target=/b,from=<b>,nosuid c"
         );
+    }
+
+    #[test]
+    fn a_secret_that_is_mounted_as_a_variable_is_exported_from_its_file() {
+        let step = |command: &str| marked(&format!("FROM scratch\nRUN --mount=type=secret,id=a,env=B {command}"));
+        let mount = "FROM scratch\nRUN --mount=type=secret,id=a,mode=0444";
+        let export = r#" [ ! -f /run/secrets/a ] || export B="$(cat /run/secrets/a)";"#;
+        assert_eq!(step("\\\n make"), format!("{mount}{export} \\\n make"));
+        assert_eq!(step("<<END\nmake\nEND"), format!("{mount} <<END\n{export}\nmake\nEND"));
+    }
+
+    #[test]
+    fn syntax_that_needs_a_newer_podman_is_found() {
+        let needed = |steps: &str| newest_feature(&format!("FROM a\n{steps}\n")).map(|(_, feature)| feature);
+        assert_eq!(needed("RUN <<END\necho\nEND"), Some("a here-document"));
+        assert_eq!(needed("COPY --parents a/b /"), Some("--parents"));
+        assert_eq!(needed("RUN echo $((1 <<2)) && tar --exclude=a -c .\n\nCOPY --link a /"), None);
+        assert_eq!(marked("FROM a\nHEALTHCHECK --start-interval=1s CMD b"), "FROM <a>\nHEALTHCHECK  CMD b");
     }
 
     #[test]

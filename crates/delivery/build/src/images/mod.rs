@@ -4,6 +4,7 @@
 //! a registry, and need no login for one.
 
 mod base_images;
+mod build_cache;
 mod healthcheck;
 mod layout;
 mod login;
@@ -11,9 +12,11 @@ mod manifest;
 mod pins;
 mod podman;
 mod registry;
+mod secrets;
 mod store;
 mod volumes;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,9 +27,10 @@ use icefield_command::client::Connector;
 use icefield_spec::{Container, Image, ImageReference, Millis, Name, ServiceName, Spec, StoredImage, Unit};
 
 pub use self::pins::ImagePins;
+pub use self::secrets::{BuildSecrets, mounted_secrets};
 use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
-pub use self::volumes::remove_image_volumes;
+pub use self::volumes::remove_image_settings;
 use crate::{BuildFailure, BuildListener};
 
 /// The options for pulling and building images.
@@ -40,6 +44,11 @@ pub(crate) struct ImageSources<'a> {
     /// Prefetched registry credentials.
     pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
     pub(crate) pins: &'a ImagePins,
+    pub(crate) secrets: &'a BuildSecrets,
+    /// See [`crate::BuildOptions::cache_owner`].
+    pub(crate) cache_owner: Option<&'a str>,
+    /// The images of all steps that were built or found in the cache so far.
+    pub(crate) steps: RefCell<BTreeSet<String>>,
     /// The timeout for one build.
     pub(crate) timeout: Duration,
     pub(crate) listener: &'a dyn BuildListener,
@@ -65,6 +74,7 @@ pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<Pat
         let lacked_image = service.unit.run.containers().any(Container::lacks_image);
         images.pin(name, service.namespace.as_ref(), &mut service.unit)?;
         if lacked_image {
+            volumes::take_port(&mut service.unit).map_err(CommandError::from)?;
             volumes::declare(name, service)?;
         }
         if has_default_deadline && lacked_image {
@@ -74,6 +84,11 @@ pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<Pat
     }
     for (name, job) in &mut spec.jobs {
         images.pin(name, job.namespace.as_ref(), &mut job.unit)?;
+    }
+    if let Some(stack) = sources.cache_owner.filter(|_| !sources.steps.borrow().is_empty())
+        && let Err(error) = build_cache::retain(stack, &sources.steps.borrow())
+    {
+        sources.listener.note(&format!("cannot remove old images from the build cache: {error}"));
     }
     Ok(images.watched)
 }
@@ -148,7 +163,6 @@ fn get(
             watched.push(sources.directory.join(archive));
             layout::read_archive(&store, &crate::packages::within(sources.directory, archive)?)
         }
-        Image::DockerfileText { dockerfile } => podman::build_text(&store, dockerfile, sources),
         Image::Dockerfile(dockerfile) => podman::build(&store, dockerfile, sources, watched),
         Image::Nix { .. } => Err(CommandError::new("a closure has no image")),
     }

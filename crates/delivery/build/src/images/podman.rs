@@ -15,11 +15,11 @@ use icefield_registry::Endpoint;
 use icefield_spec::{Dockerfile, ImageReference, StoredImage};
 use rustix::fs::Access;
 
-use super::ImageSources;
-use super::base_images::rename_images;
+use super::base_images::{newest_feature, rename_images};
 use super::layout::read_pushed;
 use super::manifest::architecture;
 use super::store::ImageStore;
+use super::{ImageSources, build_cache, secrets};
 use crate::packages::within;
 
 /// The number of trailing lines of Podman output included in an error.
@@ -34,10 +34,16 @@ pub(super) fn build(
     sources: &ImageSources<'_>,
     watched: &mut Vec<PathBuf>,
 ) -> Result<StoredImage, CommandError> {
-    watched.push(sources.directory.join(&dockerfile.context));
-    let context = within(sources.directory, &dockerfile.context)?;
-    let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
-    watched.extend(files_under(&context).into_iter().chain(file.clone()));
+    watched.extend(dockerfile.context.iter().chain(&dockerfile.file).map(|path| sources.directory.join(path)));
+    let empty = store.scratch()?;
+    let context = match &dockerfile.context {
+        Some(context) => within(sources.directory, context).inspect(|context| watched.extend(files_under(context)))?,
+        None => empty.path().to_owned(),
+    };
+    let title = dockerfile.context.as_deref().unwrap_or("a Dockerfile's text");
+    let failed = |error: &io::Error| failure(format!("cannot build the image of {title}"), error);
+    let (file, text) = read(dockerfile, sources.directory).map_err(|error| failed(&error))?;
+    check_version(&text).map_err(|error| failed(&error))?;
     let mirror = sources.mirror.map(str::parse::<Endpoint>).transpose().map_err(io::Error::other)?;
     let build_for = |system: &String| {
         let scratch = store.scratch()?;
@@ -45,11 +51,7 @@ pub(super) fn build(
         let mut command = Command::new("podman");
         // The OCI format has neither HEALTHCHECK nor SHELL.
         command.args(["--log-level=error", "build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
-        let original = match &file {
-            Some(file) => file.clone(),
-            None => default_file(&context)?,
-        };
-        let text = String::from_utf8_lossy(&fs::read(&original)?).into_owned();
+        command.args(secrets::options(dockerfile, &text, sources.secrets, scratch.path())?);
         let copy = scratch.path().join("Dockerfile");
         // With `--platform`, Podman asks the registry at each build. Without, it takes a cached image of any architecture.
         let mut needs_platform = architecture(system) != architecture(std::env::consts::ARCH);
@@ -61,9 +63,8 @@ pub(super) fn build(
         fs::write(&copy, rename_images(&text, &build_arguments(dockerfile, system), qualified))?;
         command.arg("--file").arg(copy);
         command.args(needs_platform.then(|| format!("--platform=linux/{}", architecture(system))));
-        let ignore_files =
-            ["dockerignore", "containerignore"].map(|extension| original.with_added_extension(extension));
-        if let Some(file) = ignore_files.iter().find(|file| file.is_file()) {
+        let beside = |file: &PathBuf| ["dockerignore", "containerignore"].map(|end| file.with_added_extension(end));
+        if let Some(file) = file.iter().flat_map(beside).find(|file| file.is_file()) {
             command.arg("--ignorefile").arg(file);
         }
         if let Some(mirror) = mirror.as_ref().filter(|mirror| !mirror.has_tls()) {
@@ -86,14 +87,14 @@ pub(super) fn build(
         run(&mut command, sources)?;
         export(store, fs::read_to_string(id)?.trim(), sources)
     };
-    sources.listener.note(&format!("building the image of {} …", dockerfile.context));
+    sources.listener.note(&format!("building the image of {title} …"));
     let built = store.systems.iter().map(build_for).collect::<io::Result<Vec<_>>>().and_then(|images| {
         let digest = images.first().map(|image| image.digest.clone()).unwrap_or_default();
         let health = images.first().and_then(|image| image.health.clone());
         store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>(), health)
     });
     built.map_err(|error| {
-        let failure = failure(format!("cannot build the image of {}", dockerfile.context), &error);
+        let failure = failed(&error);
         match store.systems.iter().find(|system| !can_execute(system)) {
             Some(system) => failure.hint(format!(
                 "RUN for the {system} nodes needs emulation (Debian: apt install qemu-user-static); or exclude them with `require`"
@@ -109,9 +110,36 @@ fn can_execute(system: &str) -> bool {
         || Path::new(&format!("/proc/sys/fs/binfmt_misc/qemu-{}", system.trim_end_matches("-linux"))).exists()
 }
 
-fn default_file(context: &Path) -> io::Result<PathBuf> {
-    let file = ["Containerfile", "Dockerfile"].map(|name| context.join(name)).into_iter().find(|file| file.is_file());
-    file.ok_or_else(|| io::Error::other("the directory has no Dockerfile"))
+/// Returns the path of a Dockerfile, if it has one, and its text.
+pub(super) fn read(dockerfile: &Dockerfile, project: &Path) -> io::Result<(Option<PathBuf>, String)> {
+    if let Some(text) = &dockerfile.text {
+        return Ok((None, text.clone()));
+    }
+    let context = dockerfile.context.as_deref().unwrap_or(".");
+    let mut defaults = ["Containerfile", "Dockerfile"].map(|name| format!("{context}/{name}")).into_iter();
+    let file = dockerfile.file.clone().or_else(|| defaults.find(|file| project.join(file).is_file()));
+    let file = file.ok_or_else(|| io::Error::other("the directory has no Dockerfile"))?;
+    let file =
+        within(project, &file).map_err(|error| io::Error::other(error.lines().collect::<Vec<_>>().join("\n")))?;
+    let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
+    Ok((Some(file), text))
+}
+
+/// Fails if Podman is too old for a Dockerfile. It would say so only at that step, or take it for another error.
+fn check_version(dockerfile: &str) -> io::Result<()> {
+    let Some((needed, feature)) = newest_feature(dockerfile) else { return Ok(()) };
+    // Without Podman, the build says what to install.
+    let Ok(output) = Command::new("podman").arg("--version").output() else { return Ok(()) };
+    let output = String::from_utf8_lossy(&output.stdout);
+    let found = output.split_whitespace().last().unwrap_or_default();
+    if found.split('.').map_while(|part| part.parse::<u32>().ok()).ge(needed) {
+        return Ok(());
+    }
+    let [major, minor] = needed;
+    Err(io::Error::other(format!(
+        "the Dockerfile has {feature}, which needs Podman {major}.{minor}, but this machine has {found}\n\
+         Debian 12 has Podman 4.3, and Debian 13 has 5.4"
+    )))
 }
 
 /// Returns the given `ARG`s, and those that every build has.
@@ -146,22 +174,6 @@ fn cached_architecture(name: &str) -> Option<String> {
     let inspect = ["image", "inspect", "--format={{.Architecture}}", name];
     let output = Command::new("podman").args(inspect).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
-/// Builds the Dockerfile `text` in a context without other files.
-pub(super) fn build_text(
-    store: &ImageStore<'_>,
-    text: &str,
-    sources: &ImageSources<'_>,
-) -> Result<StoredImage, CommandError> {
-    // Messages call the image by the name of its context.
-    let dockerfile =
-        Dockerfile { context: "dockerfile_text()".into(), file: None, target: None, args: BTreeMap::new() };
-    let project = store.scratch()?;
-    let context = project.path().join(&dockerfile.context);
-    fs::create_dir(&context)?;
-    fs::write(context.join("Dockerfile"), text)?;
-    build(store, &dockerfile, &ImageSources { directory: project.path(), ..*sources }, &mut Vec::new())
 }
 
 /// Imports an image from the user's Podman storage.
@@ -214,9 +226,14 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
     loop {
         match lines.recv_timeout(Duration::from_millis(100)) {
             Ok(line) => {
-                sources.listener.on_output(&line);
-                last.push_back(line);
-                last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
+                let line = secrets::redact(line, sources.secrets);
+                sources.steps.borrow_mut().extend(build_cache::step_in(&line).map(str::to_owned));
+                // Podman writes a line with a hash for each step and each layer.
+                if !line.starts_with("--> ") && !line.starts_with("Copying ") {
+                    sources.listener.on_output(&line);
+                    last.push_back(line);
+                    last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
+                }
             }
             Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
             Err(_) => break,

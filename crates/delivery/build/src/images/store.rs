@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::manifest::verify;
 
 /// The retention period of an unused local image.
-const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
+pub(super) const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The per-user cache of packaged images and layers.
 pub(super) struct ImageStore<'a> {

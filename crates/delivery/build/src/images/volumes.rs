@@ -1,4 +1,5 @@
-//! Gives each `VOLUME` of an image an ordinary local volume, which then has all the protection of a declared one.
+//! Takes settings from an image: its web port, and an ordinary local volume for each `VOLUME`, which then has all the protection of a
+//! declared one.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader};
@@ -7,7 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use icefield_cache::UnpackedPackages;
 use icefield_command::CommandError;
 use icefield_spec::{
-    Container, ContainerMount, ImageFiles, Name, Run, Service, ServiceName, StorePath, Unit, VolumeMount, volume_key,
+    Container, ContainerMount, ImageFiles, Name, Port, PortKind, Run, Service, ServiceName, StorePath, Unit,
+    VolumeMount, volume_key,
 };
 use serde_json::Value;
 
@@ -15,8 +17,11 @@ use super::layout::read_document;
 
 const KEY_PREFIX: &str = "image-";
 
-/// Removes the volumes of images and their mounts, for comparing a built unit with a declared one.
-pub fn remove_image_volumes(unit: &mut Unit) {
+/// Removes the volumes of images with their mounts, and the number of an image's port, for comparing a built unit with a declared one.
+pub fn remove_image_settings(unit: &mut Unit) {
+    if let Some(port) = unit.run.containers().next().and_then(|main| main.image_port.clone()) {
+        unit.ports.remove(&port);
+    }
     let is_of_image = |key: &Name| key.as_str().starts_with(KEY_PREFIX);
     unit.volumes.retain(|key, _| !is_of_image(key));
     unit.run.for_each_container_mut(|container| {
@@ -24,6 +29,26 @@ pub fn remove_image_volumes(unit: &mut Unit) {
             .mounts
             .retain(|_, mount| !matches!(mount, ContainerMount::Volume(mount) if is_of_image(&mount.volume)));
     });
+}
+
+/// Gives the unit's `image_port` the number that its image exposes. Of several, it takes the most likely to speak HTTP.
+pub(super) fn take_port(unit: &mut Unit) -> io::Result<()> {
+    let Run::Container(main) = &unit.run else { return Ok(()) };
+    let files = main.stored.as_ref().and_then(|stored| stored.systems.values().next());
+    let Some((name, files)) = main.image_port.as_ref().zip(files) else { return Ok(()) };
+    let config = read_config(&files.config)?;
+    // An image also exposes the ports of its base. The history tells which of them its author has added.
+    let steps = config["history"].as_array().into_iter().flatten().filter_map(|step| step["created_by"].as_str());
+    let last = steps.rev().find_map(|step| Some(step.split_once("EXPOSE ")?.1)).unwrap_or_default();
+    let is_inherited =
+        |port: u16| !last.split(|letter: char| !letter.is_ascii_digit()).any(|word| word.parse() == Ok(port));
+    let exposed = config["config"]["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
+    let numbers = exposed.filter_map(|port| port.trim_end_matches("/tcp").parse::<u16>().ok());
+    let rank = |port: &u16| (PortKind::of(*port) == PortKind::Other, is_inherited(*port), PortKind::of(*port));
+    if let Some(number) = numbers.filter(|port| *port > 0).min_by_key(rank) {
+        unit.ports.insert(name.clone(), Port::Fixed(number));
+    }
+    Ok(())
 }
 
 /// Adds the volumes to a service whose images have just been stored. Init steps get none, as they run only once.

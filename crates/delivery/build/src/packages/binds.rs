@@ -196,10 +196,11 @@ fn image_sources(container: &Container) -> Vec<String> {
     match &container.image {
         Image::Archive { archive } => vec![archive.clone()],
         Image::Dockerfile(build) => {
-            let defaults = ["Containerfile", "Dockerfile"].map(|name| format!("{}/{name}", build.context));
+            let in_context = |context| ["Containerfile", "Dockerfile"].map(|name| format!("{context}/{name}"));
+            let defaults = build.context.iter().flat_map(in_context);
             build.file.iter().cloned().chain(defaults).collect()
         }
-        Image::Registry(_) | Image::DockerfileText { .. } | Image::Nix { .. } => Vec::new(),
+        Image::Registry(_) | Image::Nix { .. } => Vec::new(),
     }
 }
 

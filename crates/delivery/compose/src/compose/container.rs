@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use icefield_spec::ContainerOptions;
+use icefield_spec::{ContainerOptions, SecretName, SecretVariable};
 
 use super::paths;
+use super::secrets::{Part, has_reference, parts, reference};
 use super::service::{Role, ServiceDraft, ServiceReader, quoted, verbatim};
 use super::units::{mebibytes, size};
 use crate::notes::Severity::{Blocking, Changed};
@@ -35,12 +36,51 @@ impl ServiceReader<'_, '_> {
             }
         }
         self.capabilities();
-        let environment = self.dictionary("environment", verbatim);
-        self.draft.arguments.group("env", "{", &environment, "}");
+        self.environment();
         if let Some(directory) = self.text("working_dir") {
             let list = if self.is_sidecar() { &mut self.draft.arguments } else { &mut self.draft.process };
             list.set("workdir", verbatim(&paths::clean(&directory)));
         }
+    }
+
+    fn environment(&mut self) {
+        for (name, value) in self.map("environment") {
+            let is_passed_through = value == Yaml::Null && self.project.secret_scope.may_become_secret(&name);
+            let value = match self.scalar("environment", value) {
+                Some(text) => env_value(&text),
+                None if is_passed_through => format!("secret({}, optional = True)", quote(&name)),
+                None => continue,
+            };
+            self.draft.env.insert(name, value);
+        }
+        if !self.flag("env_file") {
+            return;
+        }
+        if !self.is_sidecar() {
+            return self.draft.arguments.set("env_secrets", "True");
+        }
+        for name in self.project.secret_scope.variables().map(SecretName::as_str) {
+            self.draft
+                .env
+                .entry(name.to_owned())
+                .or_insert_with(|| format!("secret({}, optional = True)", quote(name)));
+        }
+    }
+
+    /// Returns the literal for a word of a command. Each secret in it gets a variable, by which the node fills it in.
+    pub(super) fn command_word(&mut self, word: &str) -> String {
+        let mut text = String::new();
+        for part in parts(word) {
+            match part {
+                Part::Text(plain) => text += &plain.replace('$', "$$"),
+                Part::Secret { name, default } => {
+                    let variable = format!("COMPOSE_{name}");
+                    text += &format!("${{{}{variable}}}", SecretVariable::REFERENCE_PREFIX);
+                    self.draft.env.insert(variable, env_value(&reference(name, default)));
+                }
+            }
+        }
+        quote(&text)
     }
 
     fn image(&mut self) -> String {
@@ -57,11 +97,22 @@ impl ServiceReader<'_, '_> {
         let mut build = SourceList(vec![quote(&self.project.output_path(&context))]);
         // Always explicit, because dockerfile() would prefer a Containerfile.
         let file = self.text("build.dockerfile").unwrap_or_else(|| "Dockerfile".to_owned());
-        build.set("file", quote(&self.project.output_path(&paths::join(&context, &file))));
+        match self.text("build.dockerfile_inline") {
+            Some(text) => build.set("text", quote(&text)),
+            None => build.set("file", quote(&self.project.output_path(&paths::join(&context, &file)))),
+        }
+        let mut secrets = SourceList::default();
+        for item in self.keys.take("build.secrets").items() {
+            let source = item.get("source").unwrap_or(&item).as_text();
+            if let Some(secret) = self.secret(source) {
+                secrets.entry(item.get("target").map_or(source, Yaml::as_text), secret);
+            }
+        }
+        build.group("secrets", "{", &secrets.0, "}");
         if let Some(target) = self.text("build.target") {
             build.set("target", quote(&target));
         }
-        build.group("args", "{", &self.dictionary("build.args", quote), "}");
+        build.group("args", "{", &self.dictionary("build.args"), "}");
         enclose("dockerfile(", &build.0, ")")
     }
 
@@ -81,7 +132,7 @@ impl ServiceReader<'_, '_> {
             }
             _ => self.texts(key),
         };
-        Some(words.iter().map(|word| verbatim(word)).collect())
+        Some(words.iter().map(|word| self.command_word(word)).collect())
     }
 
     fn capability_names(&mut self, key: &str) -> BTreeSet<String> {
@@ -113,7 +164,7 @@ impl ServiceReader<'_, '_> {
         if let Some(shared_memory @ 1..) = self.setting("shm_size", mebibytes) {
             self.draft.container.set("shm_size", size(shared_memory));
         }
-        let sysctls = self.dictionary("sysctls", quote);
+        let sysctls = self.dictionary("sysctls");
         self.draft.container.group("sysctls", "{", &sysctls, "}");
         if self.flag("read_only") {
             self.draft.process.set("read_only_root", "True");
@@ -149,7 +200,7 @@ impl ServiceReader<'_, '_> {
         let mut steps = Vec::new();
         for (index, mut hook) in self.keys.take("pre_start").items().into_iter().enumerate() {
             let mut keys = Yaml::Map(Vec::new());
-            for key in ["image", "build", "user", "working_dir", "volumes"] {
+            for key in ["image", "build", "user", "working_dir", "volumes", "env_file"] {
                 keys.insert(key, service.at(key).clone());
             }
             if hook.get("image").is_some() {
@@ -170,6 +221,22 @@ impl ServiceReader<'_, '_> {
             self.note(Changed, "pre_start runs before each start of each replica");
         }
         self.draft.container.group("init_steps", "[", &steps, "]");
+    }
+}
+
+/// Returns the value in `env` for an interpolated string.
+fn env_value(text: &str) -> String {
+    let items = parts(text).map(|part| match part {
+        Part::Text(text) => verbatim(text),
+        Part::Secret { name, default: None } => format!("secret({})", quote(name)),
+        Part::Secret { name, default: Some(default) } => {
+            format!("secret({}, default = {})", quote(name), quote(default))
+        }
+    });
+    match &items.collect::<Vec<_>>()[..] {
+        _ if !has_reference(text) => verbatim(text),
+        [only] => only.clone(),
+        items => enclose("[", items, "]"),
     }
 }
 

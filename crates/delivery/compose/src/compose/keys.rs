@@ -40,7 +40,7 @@ pub(super) const SERVICE: &KeyTable = &[
     (Blocking, "post_start", "run it from the entry point, or in a job()"),
     (
         Blocking,
-        "build.dockerfile_inline build.additional_contexts build.secrets build.ssh build.privileged build.entitlements",
+        "build.additional_contexts build.ssh build.privileged build.entitlements",
         "dockerfile() has no such option; build the image separately",
     ),
     (Changed, "ipc", "each container has its own IPC namespace and /dev/shm"),

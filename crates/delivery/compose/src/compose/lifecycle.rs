@@ -2,7 +2,7 @@
 
 use icefield_spec::{Job, RestartPolicy};
 
-use super::service::{Role, ServiceReader, verbatim};
+use super::service::{Role, ServiceReader};
 use super::units::{boolean, duration, mebibytes, milliseconds, size};
 use crate::notes::Severity::{Blocking, Changed};
 use crate::starlark::{SourceList, enclose, quote};
@@ -122,7 +122,7 @@ impl ServiceReader<'_, '_> {
             "CMD-SHELL" => words = [vec!["/bin/sh".to_owned(), "-c".to_owned()], words].concat(),
             _ => self.note(Blocking, "healthcheck.test must start with CMD, CMD-SHELL or NONE"),
         }
-        let words: Vec<_> = words.iter().map(|word| verbatim(word)).collect();
+        let words: Vec<_> = words.iter().map(|word| self.command_word(word)).collect();
         let mut time = |key| self.setting(key, milliseconds).filter(|time| *time > 0);
         let interval = time("healthcheck.interval").unwrap_or(DEFAULT_CHECK_TIME).max(10);
         let timeout = time("healthcheck.timeout").unwrap_or(DEFAULT_CHECK_TIME);

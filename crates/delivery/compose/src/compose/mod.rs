@@ -15,15 +15,19 @@ mod paths;
 mod ports;
 mod project;
 mod relations;
+mod secrets;
 mod service;
 #[cfg(test)]
 mod tests;
 mod units;
 mod website;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use icefield_spec::SecretName;
+
+pub use self::load::parse_env_file;
 use crate::notes::Notes;
 
 /// The size limit for each Compose file and environment file, in bytes.
@@ -76,6 +80,12 @@ pub struct ComposeOptions {
     pub is_branch: bool,
     /// True to give each service a memory limit and to reserve all of it, as a memory quota requires.
     pub reserve_memory_limits: bool,
+    /// The secrets of the project's namespace, which take precedence over `env_files`; `None` without a cluster.
+    pub secrets: Option<BTreeSet<SecretName>>,
+    /// The root of the repository, if the project is a pushed commit. Its files then provide no secrets, and paths may lead up to there.
+    pub repository: Option<PathBuf>,
+    /// True to go on without required variables and environment files, for a conversion that only finds the name and the root.
+    pub is_provisional: bool,
 }
 
 /// The result of a conversion.
@@ -87,7 +97,7 @@ pub struct ComposeConversion {
     /// The differences from Compose.
     pub notes: Notes,
     /// The secrets that services use and the project provides, by their names in the cluster.
-    pub secrets: BTreeMap<String, SecretSource>,
+    pub secrets: BTreeMap<SecretName, SecretSource>,
     /// The Starlark for the services, jobs and rules: all that a team's stack needs.
     pub workloads: String,
     /// True if a service has a route.
@@ -167,12 +177,13 @@ pub enum ComposeError {
     /// A string has a malformed reference to a variable, or a NUL character.
     #[error("{0:?} has a NUL character or a malformed ${{…}}; write $$ for a literal $")]
     Interpolation(String),
-    /// A variable in `${NAME:?message}` has no value.
-    #[error("required variable {name} has no value ({message:?}); set it in .env, or with -D {name}=VALUE")]
-    MissingVariable {
-        /// The variable's name.
-        name: String,
-        /// The message from the file.
-        message: String,
-    },
+    /// Required variables have no value: those in `${NAME:?message}`, and for a push also passwords without a default.
+    #[error("required variables have no value: {0}; set them in .env, or with -D NAME=VALUE")]
+    MissingVariables(String),
+    /// A required environment file is missing, and no secrets take its place.
+    #[error("the env_file {0:?} does not exist")]
+    MissingEnvFile(String),
+    /// Secrets are used where the conversion needs their values.
+    #[error("these secrets are used outside environment, command and healthcheck, where their values would be public: {}", .0.join(", "))]
+    MisplacedSecrets(Vec<String>),
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use icefield_spec::SecretName;
+
 use super::service::{Role, ServiceReader, quoted};
 use super::units::boolean;
 use super::{ProjectEntry, SecretSource, paths};
@@ -217,8 +219,20 @@ impl ServiceReader<'_, '_> {
             return self.note(Blocking, format!("{section}.{source} is not defined"));
         };
         let file = definition.get("file").map(Yaml::as_text);
+        let has_file = file
+            .is_some_and(|file| matches!(self.project.files.kind(file), ProjectEntry::File | ProjectEntry::Program));
+        // All who can read the repository know such a value, so it is mounted like a config. That way a rollback restores it, too.
+        let mut is_committed =
+            section == "secrets" && self.project.is_pushed && (has_file || definition.get("content").is_some());
+        if is_committed && self.project.secret_scope.is_secret(&source) {
+            self.project.notes.add(Changed, &source, "the cluster's secret is used instead of the one in the commit");
+            is_committed = false;
+        }
         let content = match (section, file, definition.get("content")) {
-            ("secrets", ..) => self.secret(&source, definition),
+            ("secrets", ..) if !is_committed => {
+                let Some(secret) = self.secret(&source) else { return };
+                secret
+            }
             (_, Some(file), _) => {
                 if let Some(bound) = self.bind(file, true, &[]) {
                     mounts.entry(&target, bound);
@@ -238,22 +252,37 @@ impl ServiceReader<'_, '_> {
         self.draft.files.insert(target, call);
     }
 
-    /// Records where the value of a secret comes from, and returns the reference to it.
-    fn secret(&mut self, source: &str, definition: &Yaml) -> String {
+    /// Records where the value of the secret `source` comes from, and returns the reference to it; `None` after a note.
+    pub(super) fn secret(&mut self, source: &str) -> Option<String> {
+        let Some(definition) = self.project.definitions.at("secrets").get(source) else {
+            self.note(Blocking, format!("secrets.{source} is not defined"));
+            return None;
+        };
+        let content = definition.get("content");
+        let is_external = boolean(definition.at("external").as_text()) == Some(true);
+        let other_name = definition
+            .get("environment")
+            .filter(|_| content.is_none())
+            .or(definition.get("name").filter(|_| is_external));
+        let name = SecretName::new(other_name.map_or(source, Yaml::as_text));
+        let name = name.map_err(|error| self.note(Blocking, error.to_string())).ok()?;
         let project = &mut *self.project;
-        let name = project.secret_names.get(source);
         let file = definition.at("file").as_text();
-        if let Some(value) = definition.get("content") {
+        if let Some(value) = content {
             project.secrets.insert(name.clone(), SecretSource::Value(value.as_text().to_owned()));
         } else if matches!(project.files.kind(file), ProjectEntry::File | ProjectEntry::Program) {
             project.secrets.insert(name.clone(), SecretSource::File(file.to_owned()));
             if paths::is_host_path(file) || file.starts_with("../") {
-                project.notes.add(Changed, &name, format!("this secret is read from outside the project: {file}"));
+                project.notes.add(Changed, source, format!("this secret is read from outside the project: {file}"));
             }
-        } else {
-            project.notes.add(Changed, &name, "the project has no value for this secret; use `icefield secret set`");
+        } else if !project.secret_scope.is_secret(name.as_str()) {
+            project.notes.add(
+                Changed,
+                name.as_str(),
+                "the project has no value for this secret; use `icefield secret set`",
+            );
         }
-        format!("secret({})", quote(&name))
+        Some(format!("secret({})", quote(name.as_str())))
     }
 }
 

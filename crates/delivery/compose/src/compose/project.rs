@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use icefield_spec::{BindUpload, Revision};
+use icefield_spec::{BindUpload, Revision, SecretName};
 
 use super::load::LoadedProject;
 use super::mounts::VolumeBacking;
 use super::networks::allow_rules;
 use super::relations::Relations;
+use super::secrets::SecretScope;
 use super::service::{Role, ServiceDraft, ServiceReader};
 use super::{ComposeConversion, ComposeError, ComposeOptions, ProjectFiles, SecretSource, keys, paths, website};
 use crate::notes::Notes;
@@ -61,8 +62,10 @@ pub(super) struct ProjectContext<'a> {
     directory: &'a Path,
     root: PathBuf,
     volume_names: NameTable,
-    pub(super) secret_names: NameTable,
-    pub(super) secrets: BTreeMap<String, SecretSource>,
+    pub(super) secret_scope: SecretScope,
+    pub(super) secrets: BTreeMap<SecretName, SecretSource>,
+    /// True if the project is a pushed commit.
+    pub(super) is_pushed: bool,
     pub(super) notes: Notes,
     /// See [`ComposeOptions::has_gateway`].
     pub(super) has_gateway: bool,
@@ -92,8 +95,7 @@ impl ProjectContext<'_> {
 
     /// Converts a path of the project to one for the generated file.
     pub(super) fn output_path(&self, path: &str) -> String {
-        let path = paths::absolute(self.directory, path);
-        paths::below(&self.root, &path).unwrap_or(path)
+        paths::below(&self.root, &paths::absolute(self.directory, path)).unwrap_or_else(|| paths::clean(path))
     }
 }
 
@@ -109,9 +111,11 @@ pub(super) fn translate(
     if options.has_gateway {
         website::add_route(&mut project.services, &mut project.notes);
     }
-    let root = common_root(&project, directory);
-    let LoadedProject { name, services, definitions, notes, .. } = project;
-    let names_in = |section| NameTable::new(definitions.at(section).as_map().iter().map(|(name, _)| name));
+    let mut root = common_root(&project, directory);
+    if options.repository.as_ref().is_some_and(|repository| root.starts_with(repository)) {
+        directory.clone_into(&mut root);
+    }
+    let LoadedProject { name, services, definitions, notes, secret_scope, secrets, .. } = project;
     let mut context = ProjectContext {
         name: &name,
         files,
@@ -119,8 +123,9 @@ pub(super) fn translate(
         directory,
         root,
         volume_names: NameTable::new(std::iter::empty()),
-        secret_names: names_in("secrets"),
-        secrets: BTreeMap::new(),
+        secret_scope,
+        secrets,
+        is_pushed: options.repository.is_some(),
         notes,
         has_gateway: options.has_gateway,
         is_branch: options.is_branch,

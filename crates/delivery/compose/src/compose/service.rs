@@ -45,6 +45,8 @@ pub(super) struct ServiceDraft {
     pub(super) networks: BTreeSet<String>,
     pub(super) host_network: bool,
     pub(super) has_routes: bool,
+    /// The values of `env`, by name.
+    pub(super) env: BTreeMap<String, String>,
     pub(super) aliases: BTreeSet<String>,
     pub(super) replicas: u64,
     /// The CPU request of each replica.
@@ -130,12 +132,18 @@ impl<'a, 'p> ServiceReader<'a, 'p> {
             self.resources();
             self.lifecycle();
         }
+        let mut env = SourceList::default();
+        self.draft.env.iter().for_each(|(name, value)| env.entry(name, value));
+        if !env.0.is_empty() {
+            self.draft.arguments.0.insert(0, format!("env = {}", enclose("{", &env.0, "}")));
+        }
         let rest = std::mem::take(&mut self.keys);
         self.report_unread("", &rest);
         if !matches!(&self.extension, Yaml::Null) && self.extension != Yaml::Map(Vec::new()) {
             let unread = self.extension.as_map().first().map_or("this value", |(key, _)| key);
-            let message =
-                format!("x-icefield cannot have {unread} here; a service takes routes, publish, backup and overwrite");
+            let message = format!(
+                "x-icefield cannot have {unread} here; a service takes routes, publish, secrets, backup and overwrite"
+            );
             self.note(Severity::Blocking, message);
         }
         self.draft
@@ -202,11 +210,11 @@ impl<'a, 'p> ServiceReader<'a, 'p> {
     }
 
     /// Takes a map of scalars, and returns those that have a value as entries of a dictionary.
-    pub(super) fn dictionary(&mut self, key: &str, literal: fn(&str) -> String) -> Vec<String> {
+    pub(super) fn dictionary(&mut self, key: &str) -> Vec<String> {
         let mut entries = SourceList::default();
         for (name, value) in self.map(key) {
             if let Some(text) = self.scalar(key, value) {
-                entries.entry(&name, literal(&text));
+                entries.entry(&name, quote(&text));
             }
         }
         entries.0

@@ -161,8 +161,8 @@ fn broken_references_are_errors() {
         ("services: {a: {extends: a}}", "extends has a cycle"),
         ("services: {a: {network_mode: 'service:a'}}", "depends_on has a cycle"),
         ("services: {a: {links: [b]}, b: {profiles: [off]}}", "not in an active profile"),
-        ("services: {a: {image: '${B:?needed}'}}", "-D B=VALUE"),
-        ("services: {a: {env_file: gone.env}}", "cannot read \"gone.env\""),
+        ("services: {a: {image: '${B:?needed}'}}", "B (needed); set them in .env"),
+        ("services: {a: {env_file: gone.env}}", "\"gone.env\" does not exist"),
     ] {
         let error = converted(text).err().unwrap().to_string();
         assert!(error.contains(expected), "{text}: {error}");
@@ -263,5 +263,47 @@ fn under_a_quota_each_service_reserves_its_memory_limit() {
         assert!(!starlark.contains("memory_limit"), "{starlark}");
         assert_eq!(starlark.contains("set mem_limit"), is_guess, "{starlark}");
         assert_evaluates(&starlark);
+    }
+}
+
+/// Converts a pushed service with these keys, in a namespace that has the secrets `PASSWORD` and `TAG`.
+fn pushed(keys: &str) -> Result<ComposeConversion, ComposeError> {
+    let options = ComposeOptions {
+        directory: "/srv/test".into(),
+        repository: Some("/srv/test".into()),
+        secrets: Some(["PASSWORD", "TAG"].map(|name| name.parse().unwrap()).into()),
+        ..ComposeOptions::default()
+    };
+    convert(&options, &SingleFile(&format!("services:\n  a:\n    image: own\n    {keys}")))
+}
+
+#[test]
+fn secrets_of_the_cluster_fill_variables() {
+    for (keys, expected) in [
+        ("environment: {A: '${PASSWORD:?}'}", r#""A": secret("PASSWORD")"#),
+        ("environment: ['A=db://me:${PASSWORD}@db']", r#""A": ["db://me:", secret("PASSWORD"), "@db"]"#),
+        ("environment: {A: '${LEVEL:-info}'}", r#""A": secret("LEVEL", default = "info")"#),
+        ("environment: [DSN]", r#""DSN": secret("DSN", optional = True)"#),
+        ("environment: {A: '${PASSWORD:+yes}'}", r#""A": "yes""#),
+        ("env_file: .env", "env_secrets = True"),
+        ("command: redis-server --requirepass $PASSWORD", r#""--requirepass", "${secret:"#),
+        ("x-icefield: {secrets: [KEY]}", r#""KEY": secret("KEY")"#),
+        ("user: ${USER_ID:-33}", r#"user = "33""#),
+    ] {
+        let starlark = pushed(keys).unwrap().starlark("test");
+        assert!(starlark.contains(expected), "{keys}: {starlark}");
+        assert_evaluates(&starlark);
+    }
+}
+
+#[test]
+fn a_push_names_all_variables_that_it_cannot_fill() {
+    for (keys, expected) in [
+        ("environment: {A: '${ONE:?}', B: '${TWO?ask Bob}'}", "no value: ONE, TWO (ask Bob)"),
+        ("environment: {A: '$SECRET_KEY', B: '$COLOUR'}", "no value: SECRET_KEY;"),
+        ("hostname: db-$TAG", "would be public: TAG"),
+    ] {
+        let error = pushed(keys).err().unwrap().to_string();
+        assert!(error.contains(expected), "{keys}: {error}");
     }
 }

@@ -6,23 +6,23 @@ use std::io;
 use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use icefield_api::operations::GetCaller;
-use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
-use icefield_build::ImagePins;
+use icefield_api::operations::{GetBuildSecrets, GetCaller};
+use icefield_api::{BranchName, BuildSecretsRequest, FilePart, RegistryLoginRequest};
 use icefield_build::packages::{publish, send_from};
+use icefield_build::{BuildSecrets, ImagePins};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
+use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
-use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::propose::Exposure;
 use icefield_lang::TeamContext;
 use icefield_nix::{Nix, NixConfig};
-use icefield_spec::{Image, ImageReference, Spec, StackName, StorePath};
+use icefield_spec::{Dockerfile, Image, ImageReference, Name, SecretName, Spec, StackName, StorePath};
 
 use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, EvaluationInput, VARIABLES, units};
 use super::{Pipeline, open_packages};
-use crate::Sandbox;
 use crate::checkout::Checkout;
+use crate::{Directories, Sandbox};
 
 /// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
@@ -65,8 +65,10 @@ impl Pipeline<'_> {
         let step = BuildStep::ListSharedPaths { team: team.clone(), variables: commit.variables.clone() };
         let mut job = BuildJob { directory: commit.directory.to_owned(), policy, step };
         self.check_out(checkout, &job)?;
+        let namespace = team.as_ref().map(|team| team.namespace.clone());
         job.step = BuildStep::Evaluate(EvaluationInput {
             team,
+            secrets: self.secret_names(namespace.as_ref())?,
             branch: commit.branch.clone(),
             variables: commit.variables.clone(),
             exposure: self.exposure()?,
@@ -80,18 +82,25 @@ impl Pipeline<'_> {
             });
             let logins = logins.collect::<Result<_, _>>()?;
             let systems = session.wait(icefield_build::reported_systems(self.client))?;
-            job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems, pins };
+            let namespaces = match namespace {
+                Some(own) => BTreeSet::from([Some(own)]),
+                None => units(&mut response.spec).map(|(namespace, _)| namespace.cloned()).collect(),
+            };
+            let secrets = self.build_secrets(namespaces, &response.secrets)?;
+            let stack = commit.stack.map(ToString::to_string).unwrap_or_default();
+            job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems, pins, secrets, stack };
             let team = commit.stack.map(StackName::team);
             let waiting = || (self.notify)("… waiting for other builds on this server");
             // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
-            let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
+            let lock = Directories::team_lock(team.map_or("", Name::as_str));
             let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
             let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
+            session.directories.evict_builds();
             scratch = session.new_path("scratch");
             response = self.run(&job, checkout.root(), &session.directories.builds(team)?, &scratch)?;
         }
-        let BuildResponse { spec, packages } = response;
+        let BuildResponse { spec, packages, .. } = response;
         // This drops all bases, because their systems would be imported without verification.
         let spec = if commit.stack.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
@@ -105,6 +114,31 @@ impl Pipeline<'_> {
         Ok(spec)
     }
 
+    fn secret_names(&self, namespace: Option<&Name>) -> Result<BTreeSet<SecretName>, CommandError> {
+        let all = self.session.wait(self.client.secrets())?.secrets.into_iter();
+        Ok(all.filter(|secret| secret.namespace.as_ref() == namespace).map(|secret| secret.name).collect())
+    }
+
+    /// Returns the values of the `mounted` secrets in `namespaces`.
+    fn build_secrets(
+        &self,
+        namespaces: BTreeSet<Option<Name>>,
+        mounted: &BTreeSet<SecretName>,
+    ) -> Result<BuildSecrets, CommandError> {
+        let mut secrets = BuildSecrets::new();
+        for namespace in namespaces.into_iter().filter(|_| !mounted.is_empty()) {
+            let mut names = self.secret_names(namespace.as_ref())?;
+            names.retain(|name| {
+                mounted.contains(name) || name.is_variable() && mounted.contains(Dockerfile::ENV_SECRET)
+            });
+            if !names.is_empty() {
+                let request = BuildSecretsRequest { namespace, names };
+                secrets.extend(self.session.wait(self.client.call(GetBuildSecrets, [], &request))?.values);
+            }
+        }
+        Ok(secrets)
+    }
+
     /// Checks out the directory of `job`, and the other paths that it lists.
     fn check_out(&self, checkout: &mut Checkout<'_>, job: &BuildJob) -> Result<(), CommandError> {
         const MAX_EVALUATIONS: usize = 32;
@@ -114,7 +148,7 @@ impl Pipeline<'_> {
         if !directory.is_dir() {
             return Err(CommandError::new(format!("the commit has no directory {}", job.directory)));
         }
-        if directory == checkout.root() || !directory.join(ROOT_FILE).exists() {
+        if directory == checkout.root() {
             return Ok(());
         }
         // A shared file can name further ones, which shows only once it is there.

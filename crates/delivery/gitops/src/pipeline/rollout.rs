@@ -86,7 +86,7 @@ impl Pipeline<'_> {
             (self.notify)(if before.is_some() {
                 "rolling back to the previous release"
             } else {
-                "removing the failed release"
+                "removing the failed release; to keep it, as for a setup with `icefield run`, push with -o no-wait"
             });
             let back = rollback_request(stack, before, &request.spec);
             let not_back = |error: CommandError| {

@@ -55,6 +55,8 @@ enum UrlProblem {
         "it redirects to itself; the gateway terminates TLS, so the application must trust X-Forwarded-Proto, or not redirect to HTTPS"
     )]
     RedirectLoop,
+    #[error("it responds with 400; the application may not know its host name, as in Django's ALLOWED_HOSTS")]
+    BadRequest,
     #[error("its host name does not resolve; add a DNS record for the gateway's address")]
     Unresolved,
 }
@@ -196,7 +198,10 @@ impl Pipeline<'_> {
                 Err(_) => Some(UrlProblem::NoResponse(address)),
             };
             let Some(problem) = problem else { return Ok(()) };
-            if start.elapsed() > problem.patience().filter(|_| must_serve).unwrap_or(GATEWAY_TIMEOUT) {
+            // An API may well reject this request.
+            if matches!(problem, UrlProblem::BadRequest)
+                || start.elapsed() > problem.patience().filter(|_| must_serve).unwrap_or(GATEWAY_TIMEOUT)
+            {
                 return Err(problem);
             }
             if start.elapsed() > MAX_RETRY_DELAY && !std::mem::replace(&mut is_announced, true) {
@@ -272,6 +277,9 @@ fn check_response(route: &RouteStatus, url: &Url, response: &reqwest::Response) 
     }
     if response.status().is_server_error() {
         return Err(UrlProblem::ServerError(response.status()));
+    }
+    if response.status() == http::StatusCode::BAD_REQUEST {
+        return Err(UrlProblem::BadRequest);
     }
     let location = response.headers().get(LOCATION).and_then(|value| url.join(value.to_str().ok()?).ok());
     // With a new cookie, the next request is another one.

@@ -8,15 +8,17 @@ use std::path::Path;
 use std::process::Command;
 
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
-use icefield_build::{BuildListener, BuildOptions, ImagePins, Scope, packages};
+use icefield_build::{BuildListener, BuildOptions, BuildSecrets, ImagePins, Scope, mounted_secrets, packages};
 use icefield_cluster::state::packages_of;
 use icefield_command::environment::{own_binary, path_in_repository};
 use icefield_command::{CommandError, ROOT_FILE};
-use icefield_compose::compose::ProjectFiles;
-use icefield_compose::propose::{Exposure, Proposal, propose};
+use icefield_compose::compose::{FILE_NAMES, ProjectFiles};
+use icefield_compose::propose::{Destination, Exposure, Proposal, Push, propose};
 use icefield_lang::{Limits, Request, TeamContext, evaluate_isolated};
 use icefield_nix::{Nix, is_needed};
-use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, ServiceName, Spec, StorePath, Unit, Vmm};
+use icefield_spec::{
+    Base, Name, NixModule, Package, PushPolicy, Run, SecretName, ServiceName, Spec, StorePath, Unit, Vmm,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::flake_machine::FlakeMachine;
@@ -46,6 +48,9 @@ pub(super) enum BuildStep {
         logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
         systems: BTreeMap<Name, String>,
         pins: ImagePins,
+        secrets: BuildSecrets,
+        /// The name of the stack; empty for the fleet's.
+        stack: String,
     },
 }
 
@@ -56,6 +61,8 @@ pub(super) struct EvaluationInput {
     pub(super) branch: BranchName,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) exposure: Exposure,
+    /// The secrets of the team's namespace.
+    pub(super) secrets: BTreeSet<SecretName>,
 }
 
 /// The result of a sandboxed build step, which the git endpoint treats as untrusted.
@@ -64,6 +71,8 @@ pub(super) struct BuildResponse {
     pub(super) spec: Spec,
     /// The packages that follow, each with its size in bytes; `None` if the spec needs [`BuildStep::Build`].
     pub(super) packages: Option<Vec<(StorePath, u64)>>,
+    /// The secrets that [`BuildStep::Build`] needs.
+    pub(super) secrets: BTreeSet<SecretName>,
 }
 
 /// Returns the units of a spec's services and jobs, each with its namespace.
@@ -109,14 +118,19 @@ pub fn run_build(
                 spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
             }
             if is_needed(&spec, true) || units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
-                return write(output, &BuildResponse { spec, packages: None });
+                return write(
+                    output,
+                    &BuildResponse { secrets: mounted_secrets(&spec, &directory), spec, packages: None },
+                );
             }
             spec
         }
-        BuildStep::Build { spec, logins, systems, pins } => {
+        BuildStep::Build { spec, logins, systems, pins, secrets, stack } => {
             configure_podman()?;
             build.logins = logins;
             build.pins = pins;
+            build.secrets = secrets;
+            build.cache_owner = Some(stack);
             build.systems = systems;
             build.reserved = policy.reserved;
             *spec
@@ -133,16 +147,19 @@ pub fn run_build(
         let name = path.base_name().parse().map_err(io::Error::other)?;
         files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
     }
-    write(
-        output,
-        &BuildResponse { packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()), spec },
-    )?;
+    let packages = Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect());
+    write(output, &BuildResponse { spec, packages, secrets: BTreeSet::new() })?;
     files.into_iter().try_for_each(|(_, mut file, _)| io::copy(&mut file, output).map(drop))?;
     Ok(output.flush()?)
 }
 
 /// Evaluates the config file only for the paths that it names. Errors are expected while some of them are not checked out.
 fn shared_paths(directory: &Path, team: Option<TeamContext>, vars: BTreeMap<String, String>) -> BTreeSet<String> {
+    if !directory.join(ROOT_FILE).exists() {
+        // Compose files name their parent directory in too many ways to list the paths.
+        let texts = FILE_NAMES.iter().filter_map(|name| std::fs::read_to_string(directory.join(name)).ok());
+        return texts.filter(|text| text.contains("..")).map(|_| String::new()).collect();
+    }
     let request = Request {
         directory: directory.to_owned(),
         subdirectory: path_in_repository(directory),
@@ -164,7 +181,7 @@ fn write(output: &mut dyn Write, response: &impl Serialize) -> Result<(), Comman
 /// Evaluates the commit's `icefield.star`, or a generated one, and reports which was used.
 fn evaluate(
     directory: &Path,
-    EvaluationInput { team, branch, mut variables, exposure }: EvaluationInput,
+    EvaluationInput { team, branch, mut variables, exposure, secrets }: EvaluationInput,
     policy: &PushPolicy,
     evaluator: &impl Evaluator,
     listener: &dyn BuildListener,
@@ -178,7 +195,9 @@ fn evaluate(
     // The namespace of a new branch does not exist yet, and will inherit the team's quota.
     let namespaces = &team.applied.namespaces;
     let quota = namespaces.get(&team.namespace).or_else(|| namespaces.get(team.stack.team()));
-    let proposal = propose(&team.stack, &evaluator.project(directory), &mut variables, exposure, quota)
+    let push = Push { directory: &path_in_repository(directory), secrets: &secrets, quota };
+    let destination = Destination { stack: &team.stack, exposure, push: Some(push) };
+    let proposal = propose(&destination, &evaluator.project(directory), &mut variables)
         .map_err(|error| CommandError::from_lines(&error))?;
     let text = match proposal {
         Proposal::Flake => {
@@ -200,9 +219,9 @@ fn evaluate(
             listener.note(format!("found {found}\n{}", notes.warnings()).trim_end());
             starlark
         }
-        Proposal::Application { found, starlark, warnings } => {
+        Proposal::Application { found, starlark, warnings, .. } => {
             listener.note(&format!(
-                "found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"
+                "found {found} and no {ROOT_FILE}, so this generated one is used. To customize it, commit it or run `icefield init`:"
             ));
             listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
             for warning in warnings {
@@ -279,6 +298,11 @@ fn configure_podman() -> io::Result<()> {
                   [engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"none\"\nlock_type = \"file\"\n\
                   tmp_dir = \"/tmp/podman/engine\"\nimage_copy_tmp_dir = \"/tmp\"\n\
                   [network]\nnetwork_config_dir = \"/tmp/podman/network\"\n";
+    // Podman keeps the directories of `RUN --mount=type=cache` among its temporary files. Their name depends on its version.
+    std::fs::create_dir_all("/work/mounts")?;
+    for name in ["/tmp/buildah-cache", "/tmp/buildah-cache-0"] {
+        std::os::unix::fs::symlink("/work/mounts", name)?;
+    }
     std::fs::write(STORAGE_SETTINGS, storage).and_then(|()| std::fs::write(ENGINE_SETTINGS, engine))
 }
 

@@ -59,6 +59,9 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     // a /dev only if it may keep these flags.
     mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC, None)?;
     mount_remount("/dev", MountFlags::BIND | MountFlags::RDONLY, "")?;
+    // Podman 4 drops `nosuid` and `nodev` from the mount of a secret, so they must not be locked. A build can neither make devices nor
+    // gain privileges. Without root this fails if the host has these flags, too.
+    let _ = mount_remount("/work", MountFlags::BIND, "");
     if is_outside {
         for addresses in CLOUD_METADATA_NETWORKS.iter() {
             let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();

@@ -70,7 +70,7 @@ pub struct Sandbox<'a> {
     pub is_online: bool,
     /// The host directory mounted at `/source`.
     pub source: &'a Path,
-    /// The host directory mounted at `/work`. It is wiped if it exceeds the disk limit.
+    /// The host directory mounted at `/work`. It is wiped afterwards if it takes more than half of the disk limit.
     pub work: &'a Path,
     /// The host directory mounted at `/tmp`, created on start.
     pub scratch: &'a Path,
@@ -127,7 +127,7 @@ impl Sandbox<'_> {
             first.end();
             (reading.join(), watched)
         });
-        if watchdog.is_disk_exceeded() {
+        if watchdog.is_cache_full() {
             remove_tree(self.work);
         }
         watched?;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Scope;
 use std::time::Instant;
 use std::{fs, io};
@@ -29,15 +29,22 @@ pub(super) struct Watchdog<'a> {
     processes: PathBuf,
     group: Option<&'a BuildCgroup>,
     is_disk_exceeded: AtomicBool,
+    /// The size of the work directory at the last measurement, in bytes.
+    work_bytes: AtomicU64,
 }
 
 impl<'a> Watchdog<'a> {
     pub(super) fn new(sandbox: &'a Sandbox<'a>, first: i32, group: Option<&'a BuildCgroup>) -> Self {
         let processes = format!("/proc/{first}/root/proc").into();
-        Self { sandbox, processes, group, is_disk_exceeded: AtomicBool::new(false) }
+        Self { sandbox, processes, group, is_disk_exceeded: AtomicBool::new(false), work_bytes: AtomicU64::new(0) }
     }
 
-    pub(super) fn is_disk_exceeded(&self) -> bool {
+    /// True if the work directory leaves the next build less than half of its disk space.
+    pub(super) fn is_cache_full(&self) -> bool {
+        self.is_disk_exceeded() || self.work_bytes.load(Ordering::Relaxed) > self.sandbox.policy.build_disk.get() / 2
+    }
+
+    fn is_disk_exceeded(&self) -> bool {
         self.is_disk_exceeded.load(Ordering::Relaxed)
     }
 
@@ -101,12 +108,13 @@ impl<'a> Watchdog<'a> {
         /// The minimum size charged per entry, which also bounds the number of files.
         const MIN_ENTRY_SIZE: u64 = 4 << 10;
         let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
-        let mut bytes = self.deleted_bytes();
+        let (mut bytes, mut work_bytes) = (self.deleted_bytes(), 0);
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
         while let Some(directory) = directories.pop()
             && !is_cancelled()
             && !self.sandbox.stop.load(Ordering::Relaxed)
         {
+            let is_in_work = directory.starts_with(self.sandbox.work);
             let entries = match fs::read_dir(directory) {
                 // Any amount could be hidden below a path that is too long to read.
                 Err(error) if error.kind() == io::ErrorKind::InvalidFilename => return exceeded(),
@@ -114,7 +122,9 @@ impl<'a> Watchdog<'a> {
             };
             for entry in entries.into_iter().flatten().flatten() {
                 let Ok(found) = entry.metadata() else { continue };
-                bytes += (found.blocks() * 512).max(MIN_ENTRY_SIZE);
+                let size = (found.blocks() * 512).max(MIN_ENTRY_SIZE);
+                bytes += size;
+                work_bytes += if is_in_work { size } else { 0 };
                 if found.is_dir() {
                     directories.push(entry.path());
                 }
@@ -122,6 +132,9 @@ impl<'a> Watchdog<'a> {
                     return exceeded();
                 }
             }
+        }
+        if directories.is_empty() {
+            self.work_bytes.store(work_bytes, Ordering::Relaxed);
         }
     }
 

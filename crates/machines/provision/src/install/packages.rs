@@ -12,7 +12,7 @@ enum Role {
 use Role::{GitEndpoint, Node, Server};
 
 /// Each package, with a shell command that succeeds if the machine has its equivalent, and with the roles that need it.
-const PACKAGES: [(&str, &str, &[Role]); 17] = [
+const PACKAGES: [(&str, &str, &[Role]); 16] = [
     ("bubblewrap", "command -v bwrap", &[GitEndpoint]),
     ("ca-certificates", "test -e /etc/ssl/certs/ca-certificates.crt -o -d /etc/pki/tls", &[Server, Node]),
     ("catatonit", "command -v catatonit || test -e /usr/libexec/podman/catatonit -o -e /etc/NIXOS", &[Node]),
@@ -24,7 +24,6 @@ const PACKAGES: [(&str, &str, &[Role]); 17] = [
     ("nftables", "command -v nft", &[Node]),
     ("openssh-client", "command -v ssh", &[GitEndpoint]),
     ("podman", "command -v podman", &[GitEndpoint, Node]),
-    ("python3-venv", "python3 -I -c 'import ensurepip' || test -e /etc/NIXOS", &[Node]),
     ("restic", "command -v restic", &[Server, Node]),
     ("slirp4netns", "command -v slirp4netns", &[GitEndpoint]),
     ("uidmap", "command -v newuidmap", &[GitEndpoint]),

@@ -1,5 +1,5 @@
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -97,6 +97,49 @@ pub struct SecretResponse {
     /// The jobs without a schedule that use the secret. A new value does not run them again, so they keep the old one until the next apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<ServiceName>,
+}
+
+/// Sets several secrets at once, so that no replica starts with only some of the new values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SecretImport {
+    /// See [`SecretRequest::namespace`].
+    #[serde(default)]
+    pub namespace: Option<Name>,
+    /// The values, by name.
+    pub values: BTreeMap<SecretName, SecretValue>,
+}
+
+/// The response to a [`SecretImport`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SecretImportResponse {
+    /// The schema version of the response.
+    pub schema: u32,
+    /// The secrets that are new, or have another value.
+    pub changed: Vec<SecretName>,
+    /// See [`SecretResponse::services`].
+    pub services: Vec<ServiceName>,
+    /// See [`SecretResponse::kept`].
+    pub kept: Vec<ServiceName>,
+}
+
+/// A git endpoint's request for the secrets that a build mounts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BuildSecretsRequest {
+    /// The namespace of the services that are built.
+    pub namespace: Option<Name>,
+    /// The secrets.
+    pub names: BTreeSet<SecretName>,
+}
+
+/// The response to a [`BuildSecretsRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BuildSecrets {
+    /// The schema version of the response.
+    pub schema: u32,
+    /// The newest version and value of each requested secret that exists.
+    pub values: BTreeMap<SecretName, (SecretVersion, SecretValue)>,
 }
 
 /// A secret, without its value.

@@ -303,6 +303,11 @@ pub struct ReplicaReport {
     pub exit: Option<Exit>,
 }
 
+impl ReplicaReport {
+    /// The message of a running replica that is held for one-off commands.
+    pub const HELD: &str = "its program is stopped for `icefield run`; `icefield service restart` ends that";
+}
+
 /// The systemd units of a NixOS container that do not work. Each field has names that are separated by spaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnitFailures {

@@ -41,6 +41,10 @@ pub enum RolloutAction {
     RestartReplica(ReplicaIndex),
     /// Restart this replica at once.
     ForceRestartReplica(ReplicaIndex),
+    /// Run this replica's container without its program, or those of all replicas, for one-off commands. It applies to the current revision.
+    Hold(Option<ReplicaIndex>),
+    /// End a hold, as a restart does too.
+    Release,
     /// Roll back to this revision. It must still be stored, and all replicas must have been ready with it.
     UndoTo(Revision),
 }
@@ -64,6 +68,8 @@ impl RolloutAction {
                 | Self::Undo
                 | Self::UndoTo(_)
                 | Self::Restart
+                | Self::Hold(_)
+                | Self::Release
                 | Self::RestartReplica(_)
                 | Self::ForceRestartReplica(_)
         )

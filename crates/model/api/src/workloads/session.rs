@@ -23,6 +23,17 @@ pub enum SessionRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalRequest>,
     },
+    /// Runs a command with stdin in a new container, which is like the replica's own and shares its namespaces.
+    Run {
+        /// The arguments of the entry point.
+        command: Vec<String>,
+        /// The program to run instead of the entry point; empty for none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        entrypoint: Option<String>,
+        /// The client's terminal, if the command gets one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        terminal: Option<TerminalRequest>,
+    },
     /// Streams a file or directory to stdout as a tar archive. The path is relative to the replica's working directory.
     Pack {
         /// The path to copy out of the replica.
@@ -99,6 +110,10 @@ impl fmt::Display for SessionRequest {
             Self::Exec { command, .. } => {
                 let words: Vec<String> = command.iter().map(|word| quoted(word)).collect();
                 format!("exec {}", words.join(" "))
+            }
+            Self::Run { command, entrypoint, .. } => {
+                let words: Vec<String> = entrypoint.iter().chain(command).map(|word| quoted(word)).collect();
+                format!("run {}", words.join(" "))
             }
             Self::Pack { path } => format!("copy from {}", quoted(path)),
             Self::Unpack { path } => format!("copy to {}", quoted(path)),

@@ -47,6 +47,12 @@ pub(crate) static CONTAINER: Function = Function {
                 "True",
                 "Give each VOLUME of the image a local volume, unless something is mounted there. Does not apply to jobs.",
             ),
+            optional(
+                "image_port",
+                "\"http\"",
+                "None",
+                "A port of the service whose number is replaced by the web port that the image EXPOSEs, if it has one.",
+            ),
             optional("tmpfs", "[\"/tmp\"]", "[]", "Paths at which to mount an empty tmpfs."),
             optional(
                 "devices",
@@ -113,7 +119,13 @@ pub(crate) static DOCKERFILE: Function = Function {
         name: "dockerfile",
         summary: "Builds an image for container() with `podman build`, on the machine that runs `icefield apply`.",
         parameters: &[
-            positional("context", "\"app\"", "The build context, relative to the calling file."),
+            optional_positional(
+                "context",
+                "\"app\"",
+                "None",
+                "The build context, relative to the calling file; empty without one.",
+            ),
+            optional("text", "\"FROM alpine\"", "None", "The content of the Dockerfile, instead of a file."),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",
@@ -122,6 +134,12 @@ pub(crate) static DOCKERFILE: Function = Function {
             ),
             optional("target", "\"release\"", "None", "The stage to build, if not the last one."),
             optional("args", "{\"VERSION\": \"1.2\"}", "{}", "Build arguments."),
+            optional(
+                "secrets",
+                "{\"npmrc\": secret(\"npm-login\")}",
+                "{}",
+                "Secrets for RUN --mount=type=secret, by ID. Any other ID gets the secret of that name.",
+            ),
         ],
         example: "container(dockerfile(\"app\"))",
     },
@@ -134,22 +152,13 @@ pub(crate) static DOCKERFILE: Function = Function {
         let file = call.field("file", |arg| relative_file(arg, &from));
         let target = call.field("target", |arg| arg.text());
         let args = call.field_or("args", Vec::new(), |arg| arg.entries(|_, value| value.text()));
-        let context = call.if_valid(context);
-        let built = context.map(|context| Dockerfile { context, file, target, args: args.into_iter().collect() });
-        Outcome::component(built.map(|built| Component::Image(Image::Dockerfile(built))))
-    },
-};
-
-pub(crate) static DOCKERFILE_TEXT: Function = Function {
-    doc: FunctionDoc {
-        name: "dockerfile_text",
-        summary: "Like dockerfile(), from a string and with an empty build context.",
-        parameters: &[positional("text", "\"FROM docker.io/library/alpine\"", "The content of the Dockerfile.")],
-        example: "container(dockerfile_text(\"FROM docker.io/library/alpine\\nRUN apk add curl\"))",
-    },
-    call: |call| {
         let text = call.field("text", |arg| arg.text());
-        Outcome::component(text.map(|dockerfile| Component::Image(Image::DockerfileText { dockerfile })))
+        let secrets = call.field_or("secrets", Vec::new(), |arg| {
+            arg.entries(|_, value| value.component("a call to secret()", super::secret::secret))
+        });
+        let (args, secrets) = (args.into_iter().collect(), secrets.into_iter().collect());
+        let built = call.if_valid(Some(Dockerfile { context, text, file, target, args, secrets }));
+        Outcome::component(built.map(|built| Component::Image(Image::Dockerfile(built))))
     },
 };
 
@@ -193,6 +202,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let host_network = call.field_or("network", false, |arg| arg.choice(&[("own", false), ("host", true)]));
     let mounts = call.field_or("mounts", Vec::new(), |arg| arg.entries(mount));
     let image_volumes = call.field_or("image_volumes", true, |arg| arg.flag());
+    let image_port = call.field("image_port", |arg| arg.name());
     let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
     let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
     let init = call.field_or("init", false, |arg| arg.flag());
@@ -222,6 +232,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
         publish,
         mounts: mounts.into_iter().collect(),
         image_volumes,
+        image_port,
         tmpfs: tmpfs.into_iter().collect(),
         devices: devices.into_iter().collect(),
         init,

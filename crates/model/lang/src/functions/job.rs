@@ -54,6 +54,7 @@ pub(crate) static JOB: Function = Function {
             unit::VOLUMES,
             unit::PORTS,
             unit::ENV,
+            unit::ENV_SECRETS,
             unit::FILES,
             unit::USES,
             rule::REQUIRE,

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{SecretName, SecretVariable};
+use icefield_spec::{SecretName, SecretVariable, ValuePart};
+use starlark::values::list::ListRef;
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -23,6 +24,8 @@ pub(crate) static SECRET: Function = Function {
                 "True if the cluster should create a random, URL-safe value unless the secret exists. \
              This applies to all services and jobs of the config that use the name.",
             ),
+            optional("default", "\"info\"", "None", "In env: the text to use while the secret is missing or empty."),
+            optional("optional", "True", "False", "In env: leave the variable unset while the secret is missing."),
         ],
         example: "env = {\"DB_PASSWORD\": secret(\"db-password\")}",
     },
@@ -33,7 +36,15 @@ pub(crate) static SECRET: Function = Function {
         if call.field("generate", |arg| arg.flag()) == Some(true) {
             call.session.declarations.borrow_mut().generated_secrets.extend(name.clone());
         }
-        Outcome::component(name.map(Component::Secret))
+        let default = call.field("default", |arg| arg.text());
+        let is_optional = call.field_or("optional", false, |arg| arg.flag());
+        Outcome::component(name.map(|secret| match (default, is_optional) {
+            (None, false) => Component::Secret(secret),
+            (None, true) => Component::FormattedSecret(SecretVariable::Optional { optional: secret }),
+            (default, _) => {
+                Component::FormattedSecret(SecretVariable::Joined(vec![ValuePart::Secret { secret, default }]))
+            }
+        }))
     },
 };
 
@@ -77,21 +88,37 @@ enum EntryValue<S> {
 
 /// Reads the argument `env` of a service or a job.
 pub(super) fn env_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<SecretVariable>> {
-    read_entries(arg, |component| match component {
-        Component::FormattedSecret(variable) => Some(variable),
-        other => secret(other).map(SecretVariable::Plain),
+    read_entries(arg, |value| {
+        if ListRef::from_value(value.value()).is_some() {
+            return Some(SecretVariable::Joined(value.items(value_parts)?.concat()));
+        }
+        value.component("a string or secret()", |component| match component {
+            Component::FormattedSecret(variable) => Some(variable),
+            other => secret(other).map(SecretVariable::Plain),
+        })
+    })
+}
+
+/// Reads an item of a list in `env`.
+fn value_parts(item: &Arg<'_, '_>) -> Option<Vec<ValuePart>> {
+    if let Some(text) = item.value().unpack_str() {
+        return Some(vec![ValuePart::Text(text.to_owned())]);
+    }
+    item.component("a string or secret()", |component| match component {
+        Component::FormattedSecret(SecretVariable::Joined(parts)) => Some(parts),
+        other => Some(vec![ValuePart::Secret { secret: secret(other)?, default: None }]),
     })
 }
 
 /// Reads the headers of a log sink.
 pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries<SecretName>> {
-    read_entries(arg, secret)
+    read_entries(arg, |value| value.component("a string or secret()", secret))
 }
 
-fn read_entries<S>(arg: &Arg<'_, '_>, secret: fn(Component) -> Option<S>) -> Option<SecretEntries<S>> {
-    let entries = arg.entries(|_, value| match ComponentRef::from_value(value.value()) {
-        Some(_) => value.component("a string or secret()", secret).map(EntryValue::Secret),
-        None => value.text().map(EntryValue::Text),
+fn read_entries<S>(arg: &Arg<'_, '_>, secret: fn(&Arg<'_, '_>) -> Option<S>) -> Option<SecretEntries<S>> {
+    let entries = arg.entries(|_, value| {
+        let is_text = ComponentRef::from_value(value.value()).is_none() && ListRef::from_value(value.value()).is_none();
+        if is_text { value.text().map(EntryValue::Text) } else { secret(value).map(EntryValue::Secret) }
     })?;
     let (mut texts, mut secrets) = SecretEntries::default();
     for (name, value) in entries {

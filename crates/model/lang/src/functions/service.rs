@@ -62,6 +62,7 @@ pub(crate) static SERVICE: Function = Function {
             network::ROUTE_UNREADY,
             network::VIRTUAL_PORTS,
             unit::ENV,
+            unit::ENV_SECRETS,
             unit::FILES,
             unit::USES,
             rule::REQUIRE,

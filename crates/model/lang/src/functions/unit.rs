@@ -72,7 +72,13 @@ pub(super) const ENV: ParameterDoc = optional(
     "env",
     "{\"KEY\": \"value\"}",
     "{}",
-    "Environment variables: secret(), or strings, which may refer to variables like $PORT_HTTP.",
+    "Environment variables: secret(), strings, which may refer to variables like $PORT_HTTP, or a list of both to concatenate.",
+);
+pub(super) const ENV_SECRETS: ParameterDoc = optional(
+    "env_secrets",
+    "True",
+    "False",
+    "True to give a container each secret of its namespace that is named like a variable, such as DATABASE_URL. env takes precedence.",
 );
 pub(super) const FILES: ParameterDoc = optional(
     "files",
@@ -124,6 +130,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
         public: call.field_or("public", Vec::new(), |arg| arg.items(|item| item.name())).into_iter().collect(),
         env: texts,
         secret_env,
+        env_secrets: call.field_or("env_secrets", false, |arg| arg.flag()),
         files: call.field_or("files", BTreeMap::new(), files),
         uses: call.field_or("uses", Vec::new(), |arg| arg.items(|item| item.service_name().map(Into::into))),
         health: call.field("health", health),

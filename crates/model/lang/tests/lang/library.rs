@@ -28,8 +28,8 @@ fn a_copy_of_the_library_declares_the_same_services() {
     assert_eq!(rendered(&built_in), "");
     assert_eq!(built_in.files, ["icefield.star"], "only the project's files are watched");
     let url = &built_in.spec.as_ref().unwrap().services["web"].unit.secret_env["DB"];
-    assert_eq!(url.affixes(), ["postgresql://app_v${ICEFIELD_VERSION_MAIN_DB_PASSWORD}:", "@${MAIN_DB_HOST}:5432/app"]);
-    assert_eq!(url.secret().as_str(), "main-db-password");
+    assert_eq!(url.texts(), ["postgresql://app_v${ICEFIELD_VERSION_MAIN_DB_PASSWORD}:", "@${MAIN_DB_HOST}:5432/app"]);
+    assert_eq!(url.secrets()[0].0.as_str(), "main-db-password");
 
     let mut project = PRELUDE.replace("@icefield", "lib") + STORES;
     for (name, text) in LIBRARY_FILES {

@@ -31,9 +31,11 @@ impl SecretName {
         &self.0
     }
 
-    /// True if an environment variable can have this name, in every shell.
+    /// True if it is named like an environment variable: with a capital letter, or with the `__` of nested settings. Others, such as
+    /// `db_password`, are meant for the services that name them.
     pub fn is_variable(&self) -> bool {
-        is_shell_name(&self.0)
+        let is_styled = self.0.contains(|letter: char| letter.is_ascii_uppercase()) || self.0.contains("__");
+        is_styled && is_shell_name(&self.0) && !self.0.starts_with("ICEFIELD_")
     }
 
     /// Returns the name in the form used within the names of variables: `db-password` becomes `DB_PASSWORD`.
@@ -118,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_variable_keeps_its_name_and_no_name_is_a_path_or_an_option() {
-        for (good, is_variable) in [("db-password", false), ("GITEA__database__PASSWD", true), ("tls.key", false)] {
+        for (good, is_variable) in [("db-password", false), ("GITEA__database__PASSWD", true), ("db_password", false)] {
             assert_eq!(SecretName::new(good).unwrap().is_variable(), is_variable);
         }
         for bad in ["", "..", "-a", "a/b", "a b", "ä", &"x".repeat(129)] {

@@ -35,6 +35,9 @@ pub struct Container {
     /// True if `icefield build` gives each `VOLUME` of the image a local volume, unless something is mounted there.
     #[serde(default = "keeps_image_volumes", skip_serializing_if = "Clone::clone")]
     pub image_volumes: bool,
+    /// The port whose number `icefield build` replaces by the one that the image exposes for the web, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_port: Option<Name>,
     /// The paths of tmpfs mounts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tmpfs: BTreeSet<String>,
@@ -86,6 +89,7 @@ impl Container {
             publish: BTreeMap::new(),
             mounts: BTreeMap::new(),
             image_volumes: keeps_image_volumes(),
+            image_port: None,
             tmpfs: BTreeSet::new(),
             devices: BTreeSet::new(),
             init: false,

@@ -36,6 +36,7 @@ impl ContainerTask {
             ("init_steps", !container.init_steps.is_empty()),
             ("network", container.host_network),
             ("publish", !container.publish.is_empty()),
+            ("image_port", container.image_port.is_some()),
             ("isolation", container.vm.is_some()),
             ("hostname", hostname.is_some()),
             ("extra_hosts", !extra_hosts.is_empty()),
@@ -53,6 +54,7 @@ impl ContainerTask {
         own.env.clone_from(&self.env);
         own.secret_env.clone_from(&self.secret_env);
         own.process.workdir.clone_from(&self.workdir);
+        own.env_secrets = false;
         own.stop = None;
         own
     }

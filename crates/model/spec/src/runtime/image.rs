@@ -5,7 +5,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Health, NixSource, StorePath};
+use crate::{Health, NixSource, SecretName, StorePath};
 
 /// The source of a container's file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,11 +20,6 @@ pub enum Image {
     },
     /// An image that `podman build` makes.
     Dockerfile(Dockerfile),
-    /// An image that `podman build` makes from an empty context.
-    DockerfileText {
-        /// The content of the Dockerfile.
-        dockerfile: String,
-    },
     /// The closure of a program that Nix builds. There is no image at all.
     Nix {
         /// The program's package.
@@ -36,8 +31,12 @@ pub enum Image {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dockerfile {
-    /// The build context, relative to the project directory.
-    pub context: String,
+    /// The build context, relative to the project directory. Without one, it is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<String>,
+    /// The content of the Dockerfile, instead of a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
     /// The Dockerfile's path, relative to the project directory. Defaults to `Containerfile` or `Dockerfile` in the context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
@@ -47,6 +46,16 @@ pub struct Dockerfile {
     /// The values of the build's arguments (`ARG`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub args: BTreeMap<String, String>,
+    /// The secrets for `RUN --mount=type=secret`, by their IDs. Any other ID gets the secret of that name, if there is one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, SecretName>,
+}
+
+impl Dockerfile {
+    /// The ID of a secret mount that is a shell script, which exports all secrets that are named like variables.
+    pub const ENV_SECRET: &str = "icefield-env";
+    /// The build argument that changes with [`Self::ENV_SECRET`]. A mount alone never invalidates a cached step.
+    pub const ENV_VERSION_ARGUMENT: &str = "ICEFIELD_ENV_VERSION";
 }
 
 /// An image as the cluster stores it: in packages, which nodes get from the servers and from each other.

@@ -74,6 +74,9 @@ impl Check<'_> {
     /// Checks the sidecars and init steps of the main container of the unit at `path`.
     pub(super) fn container_tasks(&mut self, path: &str, unit: &Unit, main: &Container) {
         let at = format!("{path}.run");
+        if let Some(port) = main.image_port.as_ref().filter(|port| !unit.ports.contains_key(*port)) {
+            self.unknown_port(&at, port);
+        }
         let count = main.tasks().count();
         if count > ContainerTask::MAX_PER_UNIT {
             self.report(at, format!("{count} sidecars and init steps; the limit is {}", ContainerTask::MAX_PER_UNIT));

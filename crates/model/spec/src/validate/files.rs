@@ -89,8 +89,9 @@ impl<'a> Check<'a> {
                 self.suggestion(volume.as_str(), unit.volumes.keys().map(Name::as_str)),
             ),
             Reference::Env(variable) if unit.secret_env.contains_key(variable) => {
-                let secret = unit.secret_env[variable].secret().as_str().replace('-', "_");
-                (format!("{variable:?} is a secret"), Some(format!("write secrets.{secret}")))
+                let secret =
+                    unit.secret_env[variable].secrets().first().map(|(name, _)| name.as_str().replace('-', "_"));
+                (format!("{variable:?} is a secret"), secret.map(|secret| format!("write secrets.{secret}")))
             }
             Reference::Env(variable) if !unit.env.contains_key(variable) => {
                 if discovery.contains(variable) {
@@ -120,6 +121,10 @@ impl<'a> Check<'a> {
     }
 
     pub(super) fn secret_env(&mut self, path: &str, unit: &Unit) {
+        if unit.env_secrets && !matches!(unit.run, Run::Container(_)) {
+            self.report(format!("{path}.env_secrets"), "only a container() can have env_secrets").help =
+                Some("name each secret in env".into());
+        }
         let given = unit.builtin_variables();
         for variable in unit.secret_env.keys() {
             let at = format!("{path}.secret_env.{variable}");

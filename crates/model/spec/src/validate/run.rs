@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::Check;
 use crate::workload::variables::{InvalidReference, MAX_TEXT_LEN, references};
-use crate::{Run, Unit, nearest};
+use crate::{Run, SecretVariable, Unit, nearest};
 
 impl Check<'_> {
     pub(super) fn run(&mut self, path: &str, unit: &Unit) {
@@ -32,6 +32,9 @@ impl Check<'_> {
         let mut known: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
         known.extend(self.discovery_variables(unit));
         known.extend(unit.env.keys().cloned());
+        if matches!(&unit.run, Run::Container(container) if container.vm.is_none()) {
+            known.extend(unit.secret_env.keys().map(|name| format!("{}{name}", SecretVariable::REFERENCE_PREFIX)));
+        }
         for argument in command {
             if let Ok(names) = references(argument)
                 && let Some(secret) = names.into_iter().find(|name| unit.secret_env.contains_key(*name))

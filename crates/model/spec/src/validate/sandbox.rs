@@ -57,13 +57,14 @@ impl Check<'_> {
             }
             Image::Archive { archive } => self.project_path(at, archive),
             Image::Dockerfile(dockerfile) => {
-                self.project_path(at, &dockerfile.context);
-                dockerfile.file.iter().for_each(|file| self.project_path(at, file));
+                dockerfile.context.iter().chain(&dockerfile.file).for_each(|path| self.project_path(at, path));
+                if dockerfile.text.as_ref().map_or(dockerfile.context.is_none(), |_| dockerfile.file.is_some()) {
+                    self.report(at, "dockerfile() needs a context or a text, and cannot have both a text and a file");
+                }
                 if let Some(name) = dockerfile.args.keys().find(|name| !is_env_name(name)) {
                     self.report(at, format!("invalid build argument name {name:?}"));
                 }
             }
-            Image::DockerfileText { .. } => {}
             Image::Nix { nix } => self.nix_source(at, nix),
         }
         if container.credentials.is_some() && !matches!(container.image, Image::Registry(_)) {

@@ -48,7 +48,7 @@ impl<'a> Check<'a> {
             self.text(&at, value, &known, unit);
         }
         for (variable, value) in &unit.secret_env {
-            for text in value.affixes() {
+            for text in value.texts() {
                 self.text(&format!("{path}.secret_env.{variable}"), text, &known, unit);
             }
         }

@@ -215,7 +215,7 @@ mod tests {
         let references = serde_json::from_str(references).unwrap();
         let content = FileContent::Template { template: template.into(), references };
         let file = ConfigFile { content, mode: FileMode::DEFAULT, reload: None };
-        let name = |text: &str| Name::new(text).unwrap();
+        let name = |text: &str| crate::Name::new(text).unwrap();
         assert_eq!(file.secrets(), BTreeSet::from(["db-password".parse().unwrap()]));
         assert_eq!(file.peers(), BTreeSet::from([name("api").into()]));
     }

@@ -53,6 +53,9 @@ pub struct Unit {
     /// Environment variables whose values contain secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_env: BTreeMap<String, SecretVariable>,
+    /// True if the container also gets each secret of its namespace that is named like a variable, unless the unit sets that variable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub env_secrets: bool,
     /// Configuration files for each replica. Their paths are relative to a directory of the replica, or absolute within its container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, ConfigFile>,
@@ -133,6 +136,7 @@ impl Unit {
             public: BTreeSet::new(),
             env: BTreeMap::new(),
             secret_env: BTreeMap::new(),
+            env_secrets: false,
             files: BTreeMap::new(),
             secrets: BTreeMap::new(),
             uses: Vec::new(),
@@ -221,7 +225,7 @@ impl Unit {
         protocols.filter(|(_, protocols)| *protocols != Protocols::Both).collect()
     }
 
-    /// Returns the names of the secrets that the unit uses.
+    /// Returns the names of the secrets that the unit requires.
     pub fn secret_names(&self) -> BTreeSet<SecretName> {
         self.pinned_secrets().into_iter().chain(self.live_secrets().cloned()).collect()
     }
@@ -231,16 +235,11 @@ impl Unit {
         self.files.values().flat_map(ConfigFile::live_secrets)
     }
 
-    /// Returns the secrets whose versions are part of the revision, in [`Self::secrets`].
+    /// Returns the required secrets whose versions are part of the revision, in [`Self::secrets`].
     pub fn pinned_secrets(&self) -> BTreeSet<SecretName> {
         let of_files = self.files.values().flat_map(ConfigFile::pinned_secrets);
-        self.secret_variables().map(|(_, secret)| secret.clone()).chain(of_files).collect()
-    }
-
-    /// Returns the secret variables of the program, its sidecars and its init steps, each with its secret.
-    pub fn secret_variables(&self) -> impl Iterator<Item = (&String, &SecretName)> {
-        let all = self.secret_env.iter().chain(self.run.tasks().flat_map(|task| &task.secret_env));
-        all.map(|(variable, value)| (variable, value.secret()))
+        let required = self.secret_variables().filter(|(.., is_required)| *is_required);
+        required.map(|(_, secret, _)| secret.clone()).chain(of_files).collect()
     }
 
     /// Returns the services whose endpoints the replicas are given, in files of their own or in templates.

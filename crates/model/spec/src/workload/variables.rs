@@ -164,7 +164,13 @@ pub fn replica_variables(
         given
             .extend(OF_STORES.map(str::to_owned).into_iter().zip([number.to_string(), membership.as_str().to_owned()]));
     }
-    given.extend(unit.secrets.iter().map(|(secret, version)| (version_variable(secret), version.to_string())));
+    let pinned = unit.pinned_secrets();
+    given.extend(
+        unit.secrets
+            .iter()
+            .filter(|(secret, _)| pinned.contains(*secret))
+            .map(|(secret, version)| (version_variable(secret), version.to_string())),
+    );
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));
     let path = |(file, declared): (&String, &ConfigFile)| match (&declared.content, context.credentials) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use icefield_plan::NodeConfig;
 use icefield_runtime::driver::Drivers;
 use icefield_spec::{Revision, Unit};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 
 use super::{AgentEvent, Tasks};
 
@@ -25,8 +25,6 @@ pub(crate) struct PreparedUnit {
 #[derive(Default)]
 pub(super) struct Preparations {
     units: BTreeMap<Revision, Preparation>,
-    /// Serializes the drivers' `prepare` and `prune` calls.
-    driver_lock: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -64,11 +62,10 @@ impl Preparations {
             let revision = *revision;
             let unit = Arc::clone(&planned.unit);
             let system = node_config.system.clone();
-            let driver_lock = Arc::clone(&self.driver_lock);
             let drivers = Arc::clone(drivers);
             tasks.spawn(async move {
                 tokio::time::sleep(delay).await;
-                let result = run_serialized(&driver_lock, move || driver.prepare(&drivers.host, &unit, &system)).await;
+                let result = run_detached(move || driver.prepare(&drivers.host, &unit, &system)).await;
                 AgentEvent::UnitPrepared(PreparedUnit { revision, result })
             });
         }
@@ -97,27 +94,19 @@ impl Preparations {
     pub(super) fn errors(&self) -> impl Iterator<Item = String> {
         self.units.values().filter_map(|state| state.last_error.clone())
     }
-
-    /// Has the drivers delete artifacts of packages that were removed.
-    pub(super) fn prune(&self, drivers: &Arc<Drivers>) {
-        let driver_lock = Arc::clone(&self.driver_lock);
-        let drivers = Arc::clone(drivers);
-        tokio::spawn(async move {
-            run_serialized(&driver_lock, move || {
-                drivers.prune();
-                Ok(())
-            })
-            .await
-        });
-    }
 }
 
-/// Runs blocking work under the lock, on a detached thread that does not delay the agent's exit.
-async fn run_serialized(
-    driver_lock: &Mutex<()>,
-    work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
-) -> std::io::Result<()> {
-    let _turn = driver_lock.lock().await;
+/// Has the drivers delete artifacts of packages that were removed.
+pub(super) fn prune(drivers: &Arc<Drivers>) {
+    let drivers = Arc::clone(drivers);
+    tokio::spawn(run_detached(move || {
+        drivers.prune();
+        Ok(())
+    }));
+}
+
+/// Runs blocking work on a detached thread, which does not delay the agent's exit.
+async fn run_detached(work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(work()))?;
     result.await.map_err(std::io::Error::other)?

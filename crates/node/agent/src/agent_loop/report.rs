@@ -1,6 +1,6 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
-use icefield_api::{Line, NodeProblem, NodeProblemKind, ReplicaState};
+use icefield_api::{Line, NodeProblem, NodeProblemKind, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
 
 use super::AgentLoop;
@@ -25,6 +25,10 @@ impl AgentLoop {
             report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             let running = self.runs.get(&report.replica).filter(|run| run.process.is_some());
             report.unit_failures = running.and_then(|run| run.unit_failures.clone());
+            if running.is_some_and(|run| run.spec.incarnation.held) && report.state != ReplicaState::Stopping {
+                report.state = ReplicaState::Running;
+                report.message = Some(ReplicaReport::HELD.into());
+            }
             report.secret_versions = running.and_then(|run| {
                 let planned = self.generation.node_config()?.unit(&report.replica)?;
                 if planned.unit.health.is_some() { run.live_secrets.accepted } else { run.rendered_secrets() }

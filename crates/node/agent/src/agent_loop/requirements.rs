@@ -104,7 +104,7 @@ impl Requirements {
         if let Some(reason) = self.closures.blocked_reason(unit, system) {
             return Some(reason);
         }
-        if unit.files.is_empty() && unit.secret_variables().next().is_none() {
+        if unit.files.is_empty() && unit.secrets.is_empty() && unit.secret_variables().next().is_none() {
             return None;
         }
         if let Err(error) = self.secrets.values_for(unit).and(self.secrets.live_values(unit, &replica.secret_versions))
@@ -180,7 +180,7 @@ impl AgentLoop {
             let packages = self.launcher.dirs.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
             spawn_blocking(move || packages.empty_trash());
-            self.requirements.preparations.prune(&self.launcher.drivers);
+            super::preparations::prune(&self.launcher.drivers);
         }
     }
 }

@@ -80,10 +80,11 @@ pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
         if !matches!(action, Some(Action::Remove { .. })) {
             let unit = if let ReplicaTarget::Run(_, _, unit) = target { Some(unit) } else { None };
+            let checked = unit.filter(|_| !matches!(target, ReplicaTarget::Run(_, planned, _) if planned.held));
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
-            let due = if is_blocked { None } else { due(replica, unit, desired, &state.timings) };
+            let due = if is_blocked { None } else { due(replica, checked, desired, &state.timings) };
             next = [next, due, replica.recover(now)].into_iter().flatten().min();
         }
         actions.extend(action);
@@ -152,6 +153,7 @@ fn step(
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
+        (Phase::Up { .. }, ReplicaTarget::Run(_, desired, _)) if desired.held => None,
         (Phase::Up { checks, .. }, _) if checks.liveness.has_failed() => {
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })

@@ -258,6 +258,7 @@ mod tests {
                 ports: BTreeMap::new(),
                 volumes: BTreeMap::new(),
                 restart: 0,
+                held: false,
                 uses: BTreeMap::new(),
                 size: None,
             };

@@ -25,7 +25,9 @@ pub(super) async fn run(
     (shim, enter): (&[OsString], Option<&[OsString]>),
     timeout: Duration,
 ) -> Result<(), CheckFailure> {
-    let lookup = |name: &str| program.environment.get(name).cloned();
+    let lookup = |name: &str| {
+        program.environment.get(name).cloned().or_else(|| icefield_spec::SecretVariable::deferred_reference(name))
+    };
     let arguments = expand_all(command, &lookup)?;
     let (name, rest) = arguments.split_first().ok_or(CheckFailure::NoCommand)?;
     let path = program.environment.get("PATH").map_or("", String::as_str);

@@ -36,7 +36,7 @@ impl SecretStore {
     /// # Errors
     /// One of them has not arrived yet.
     pub(crate) fn values_for(&self, unit: &Unit) -> Result<BTreeMap<SecretName, SecretValue>, MissingSecret> {
-        self.values_of(unit.pinned_secrets(), &unit.secrets)
+        self.values_of(unit.pinned_secrets().into_iter().chain(unit.secrets.keys().cloned()).collect(), &unit.secrets)
     }
 
     /// Returns the values of the `versions` of a unit's live secrets.
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn missing_secrets_are_named_and_unused_ones_are_forgotten() {
-        let name = |text: &str| Name::new(text).unwrap();
+        let name = |text: &str| icefield_spec::Name::new(text).unwrap();
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         unit.secret_env.insert("DB".into(), icefield_spec::SecretVariable::Plain("db".parse().unwrap()));

@@ -8,7 +8,7 @@ use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::{SecretVariables, render_env_file};
-use icefield_spec::{Bytes, InvalidReference, SecretName, SecretVariable, Unit, expand};
+use icefield_spec::{Bytes, InvalidReference, SecretName, SecretVariable, Unit, ValuePart, expand};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -29,9 +29,12 @@ pub(crate) fn secret_variables(
     values: &BTreeMap<SecretName, SecretValue>,
     environment: &BTreeMap<String, String>,
 ) -> Result<Option<(SecretVariables, SecretEnv)>, SecretVariableError> {
-    let mut declared = unit.secret_env.clone();
+    let is_set = |variable: &SecretVariable| !matches!(variable, SecretVariable::Optional { optional } if !values.contains_key(optional));
+    let mut declared = unit.secret_environment();
+    declared.retain(|_, variable| is_set(variable));
+    let names = declared.keys().cloned().collect();
     for task in unit.run.tasks() {
-        for (variable, secret) in &task.secret_env {
+        for (variable, secret) in task.secret_env.iter().filter(|(_, variable)| is_set(variable)) {
             declared.insert(SecretVariables::key(Some(&task.name), variable), secret.clone());
         }
     }
@@ -52,7 +55,7 @@ pub(crate) fn secret_variables(
         variables.insert(name, value);
     }
     let file = dirs.replica_secrets_dir(id).join("variables.json");
-    Ok(Some((SecretVariables { names: unit.secret_env.keys().cloned().collect(), file }, variables)))
+    Ok(Some((SecretVariables { names, file }, variables)))
 }
 
 fn render(
@@ -60,11 +63,34 @@ fn render(
     values: &BTreeMap<SecretName, SecretValue>,
     environment: &BTreeMap<String, String>,
 ) -> Result<SecretEnvValue, SecretVariableError> {
-    let name = variable.secret();
-    let secret =
-        values.get(name).and_then(SecretValue::text).ok_or_else(|| SecretVariableError::NotText(name.clone()))?;
-    let [prefix, suffix] = variable.affixes().map(|text| expand(text, &|name| environment.get(name).cloned()));
-    Ok(SecretEnvValue(insert(&prefix?, secret, &suffix?)))
+    let value = |name: &SecretName| {
+        values.get(name).and_then(SecretValue::text).ok_or_else(|| SecretVariableError::NotText(name.clone()))
+    };
+    let text = |text: &str| expand(text, &|name| environment.get(name).cloned());
+    let mut rendered = Zeroizing::new(String::new());
+    match variable {
+        SecretVariable::Plain(name) | SecretVariable::Optional { optional: name } => rendered.push_str(value(name)?),
+        SecretVariable::Formatted { prefix, secret, suffix } => {
+            rendered = insert(&text(prefix)?, value(secret)?, &text(suffix)?)
+        }
+        SecretVariable::Joined(parts) => {
+            for part in parts {
+                match part {
+                    ValuePart::Text(part) => rendered.push_str(&text(part)?),
+                    ValuePart::Secret { secret, default: Some(default) }
+                        if values.get(secret).is_none_or(|value| value.reveal().is_empty()) =>
+                    {
+                        rendered.push_str(default)
+                    }
+                    ValuePart::Secret { secret, .. } => rendered.push_str(value(secret)?),
+                }
+                if rendered.len() as u64 > MAX_SIZE {
+                    return Err(SecretVariableError::TooLarge { limit: Bytes::new(MAX_SIZE) });
+                }
+            }
+        }
+    }
+    Ok(SecretEnvValue(rendered))
 }
 
 /// Puts a secret between two texts. In the user information of a URL, it is percent-encoded (RFC 3986, section 3.2.1).

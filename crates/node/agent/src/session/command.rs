@@ -46,6 +46,10 @@ impl Command {
             }
             SessionRequest::Exec { command, input, terminal: None } => ("command", command, input, None),
             SessionRequest::Exec { command, input, terminal } => ("terminal", command, input, terminal),
+            SessionRequest::Run { command, entrypoint, terminal } => {
+                let entrypoint = entrypoint.map(|program| format!("={program}")).unwrap_or_default();
+                ("run", [vec![entrypoint], command].concat(), true, terminal)
+            }
             SessionRequest::Pack { path } => ("pack", vec![path], false, None),
             SessionRequest::Unpack { path } => ("unpack", vec![path], true, None),
             SessionRequest::Forward { .. }

@@ -229,6 +229,7 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
                 lineage: None,
                 secret_versions: BTreeMap::new(),
                 restart: 0,
+                held: false,
                 uses: BTreeMap::new(),
                 size: None,
             },

@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use icefield_spec::expand_all;
+use icefield_spec::{SecretVariable, expand_all};
 
 use super::{Driver, DriverHost, DriverSpec, Launch, find_executable};
 use crate::StartError;
@@ -45,6 +45,6 @@ pub(super) fn program(
 
 /// Expands the replica's variables in the arguments of a command.
 pub(super) fn expand_variables(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
-    let lookup = |name: &str| launch.variables.get(name).cloned();
+    let lookup = |name: &str| launch.variables.get(name).cloned().or_else(|| SecretVariable::deferred_reference(name));
     expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("invalid command: {error}")))
 }

@@ -81,7 +81,7 @@ pub trait Driver: Sync {
     }
 
     /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures are
-    /// present. It blocks, never runs concurrently, and must be fast if the work is already done.
+    /// present. It blocks, runs beside other calls and beside [`Self::prune`], and must be fast if the work is already done.
     fn prepare(&self, _host: &DriverHost, _unit: &Unit, _system: &str) -> io::Result<()> {
         Ok(())
     }
@@ -107,7 +107,7 @@ pub trait Driver: Sync {
     /// Cleans up a run's resources other than processes, however it exited. It blocks, and must be idempotent.
     fn clean_up(&self, _spec: &LaunchSpec, _dirs: &ReplicaDir) {}
 
-    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and never runs concurrently with `prepare`.
+    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks.
     fn prune(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.

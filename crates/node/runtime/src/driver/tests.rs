@@ -24,6 +24,7 @@ fn build_spec(host: DriverHost, run: Run, system: &str) -> Result<ProgramSpec, S
         ports: BTreeMap::new(),
         volumes: BTreeMap::new(),
         restart: 0,
+        held: false,
     };
     let launch = Launch {
         cluster: &"test".parse().unwrap(),

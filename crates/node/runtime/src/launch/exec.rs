@@ -103,10 +103,21 @@ fn join_cgroup(group: &Path) -> Result<(), ExecError> {
 pub enum Task {
     /// Runs a program with these arguments.
     Command(PathBuf, Vec<OsString>),
+    /// Runs a new container like the replica's own.
+    OneOff {
+        /// The program to run instead of the entry point; empty for none.
+        entrypoint: Option<String>,
+        /// The arguments of the entry point.
+        arguments: Vec<OsString>,
+    },
     /// Writes an archive of a file or directory to stdout.
     Pack(PathBuf),
     /// Unpacks the archive on stdin at a path.
     Unpack(PathBuf),
+}
+
+impl Task {
+    pub(crate) const NO_CONTAINER: &str = "only a container() can have a one-off container; use `icefield exec`";
 }
 
 /// Runs a task with the user and the execution context of a replica that has no sandbox.
@@ -122,6 +133,7 @@ pub(crate) fn run_task(spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32
             let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
             fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: spec.user_suffix() })
         }
+        Task::OneOff { .. } => fail(&std::io::Error::other(Task::NO_CONTAINER)),
         Task::Pack(path) => pack(path),
         Task::Unpack(path) => unpack(path),
     }

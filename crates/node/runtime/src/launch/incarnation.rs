@@ -23,6 +23,9 @@ pub struct Incarnation {
     /// See [`PlannedReplica::restart`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
+    /// See [`PlannedReplica::held`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -39,6 +42,7 @@ impl Incarnation {
             ip: replica.ip,
             volumes: replica.volume_ids(),
             restart: replica.restart,
+            held: replica.held,
         }
     }
 
@@ -50,5 +54,6 @@ impl Incarnation {
             && self.ip == replica.ip
             && self.volumes == replica.volume_ids()
             && self.restart == replica.restart
+            && self.held == replica.held
     }
 }

@@ -9,7 +9,8 @@
 //! MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a command outside any replica, such as a log sink (`bounded`).
 //!
 //! `shim session DIRECTORY AGENT WORDS…` supervises a user's `exec` or `cp` (`session`). `WORDS…` invoke `shim command`, `shim terminal`,
-//! which first acquires a controlling terminal, or `shim pack` and `shim unpack` (`copy`).
+//! which first acquires a controlling terminal, `shim run DIRECTORY [=ENTRYPOINT] ARGUMENTS…` for a one-off container, or
+//! `shim pack` and `shim unpack` (`copy`).
 //!
 //! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
 //! the network of a container, `shim mounts` its volumes, `shim network` has the helpers of [`crate::network`], and `shim guest` runs within a virtual machine (`guest`).
@@ -31,6 +32,7 @@ mod session;
 mod supervise;
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 pub use fence::extend_deadline;
@@ -56,6 +58,14 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
             Ok(()) => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
             Err(status) => status,
         },
+        [Some("run"), _, Some(entrypoint), ..] => {
+            let one_off = Task::OneOff {
+                entrypoint: entrypoint.strip_prefix('=').map(str::to_owned),
+                arguments: args[3..].to_vec(),
+            };
+            let taken = if std::io::stdin().is_terminal() { session::take_terminal() } else { Ok(()) };
+            taken.map_or_else(|status| status, |()| task(one_off))
+        }
         [Some("pack"), _, _] => task(Task::Pack(PathBuf::from(&args[2]))),
         [Some("unpack"), _, _] => task(Task::Unpack(PathBuf::from(&args[2]))),
         [Some("freeze"), Some(limit), ..] => freeze_main(limit, &args[2..]),

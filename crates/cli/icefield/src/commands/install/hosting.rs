@@ -18,8 +18,7 @@ use icefield_command::rollout::RolloutScope;
 use icefield_compose::starlark::quote;
 use icefield_fleet::ssh_keys::{read_ssh_keys, unrestricted_keys};
 use icefield_provision::install::{GIT_PORT, HostFacts, Installation, Shell};
-use icefield_spec::is_public;
-use icefield_spec::{Name, Spec};
+use icefield_spec::{ClusterNetwork, Name, Spec, is_public};
 
 use crate::commands::apply::follow;
 use crate::commands::auth::token::new_token;
@@ -80,7 +79,8 @@ impl HostingArgs {
         let gateway = format!("gateway(\"public\", domain = {}, tls = acme({acme}))", quote(&domain));
         let file = format!(
             "# After a change, run `icefield apply {FLEET_FILE}`. Pushed applications keep running.\n\
-             cluster(\"main\")\nnode(\"{node}\")\n{gateway}\n"
+             cluster(\"main\")\nnode(\"{node}\")\n{gateway}\n{}",
+            network_for(&facts.addresses)
         );
         let evaluated = Source::generated(&std::env::current_dir()?, file.clone()).evaluate()?.map_err(|errors| {
             output::print_to_stderr(&format!("{}\n", errors.text.trim_end()));
@@ -111,6 +111,15 @@ impl HostingArgs {
             .hint("pass your public key with --ssh-key FILE"));
         }
         Ok(keys)
+    }
+}
+
+/// Returns the line that moves the cluster network out of the way of a machine with these addresses; empty if the default will do.
+fn network_for(addresses: &[IpAddr]) -> &'static str {
+    let default = ipnet::IpNet::from(ClusterNetwork::default().range);
+    match addresses.iter().any(|address| default.contains(address)) {
+        true => "network(range = \"172.24.0.0/14\")  # The machine's own network is in the default range.\n",
+        false => "",
     }
 }
 
@@ -221,5 +230,16 @@ impl Hosting {
             ))?;
         }
         Ok(SocketAddr::new(address, GIT_PORT).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_in_the_default_range_of_the_cluster_network_gets_another() {
+        assert!(network_for(&["10.77.1.2".parse().unwrap()]).starts_with("network(range"));
+        assert_eq!(network_for(&["10.0.0.2".parse().unwrap(), "2001:db8::1".parse().unwrap()]), "");
     }
 }

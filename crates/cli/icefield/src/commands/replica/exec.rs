@@ -59,10 +59,20 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
         input: arguments.interactive,
         terminal: has_terminal.then(terminal::describe),
     };
-    let session = client.session(&replica.service, replica.index, &request).await?;
-    let raw = if has_terminal && arguments.interactive { Some(RawTerminal::enter()?) } else { None };
+    run_session(client, replica, &request, (has_terminal, arguments.interactive)).await
+}
+
+/// Connects a command in `replica` to the streams of this process, and returns its exit code.
+pub(super) async fn run_session(
+    client: &Client,
+    replica: &ReplicaId,
+    request: &SessionRequest,
+    (has_terminal, has_input): (bool, bool),
+) -> Result<u8, CommandError> {
+    let session = client.session(&replica.service, replica.index, request).await?;
+    let raw = if has_terminal && has_input { Some(RawTerminal::enter()?) } else { None };
     let end = tokio::select! {
-        end = attach(&session, has_terminal, arguments.interactive) => end,
+        end = attach(&session, has_terminal, has_input) => end,
         code = termination_signal(), if has_terminal => return Ok(code),
     };
     drop(raw);
@@ -119,7 +129,7 @@ async fn forward_resizes(session: &Session) -> CommandError {
 }
 
 /// Waits for a termination signal and returns its exit code, so that the terminal can be restored before exiting.
-async fn termination_signal() -> u8 {
+pub(super) async fn termination_signal() -> u8 {
     let signals =
         [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()].map(|kind| (kind, signal(kind)));
     let waits = signals.into_iter().filter_map(|(kind, signal)| Some((kind, signal.ok()?)));

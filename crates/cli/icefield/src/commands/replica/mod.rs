@@ -3,6 +3,7 @@
 pub(crate) mod cp;
 pub(crate) mod exec;
 pub(crate) mod port_forward;
+pub(crate) mod run;
 mod streams;
 mod target;
 pub(super) mod terminal;

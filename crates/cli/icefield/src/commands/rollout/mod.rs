@@ -313,6 +313,8 @@ fn outcome_message(action: RolloutAction, service: &RolloutTarget, rollout: &Rol
         RolloutAction::Restart | RolloutAction::RestartReplica(_) | RolloutAction::ForceRestartReplica(_) => {
             format!("{service} is restarted")
         }
+        RolloutAction::Hold(_) => format!("{service} is held"),
+        RolloutAction::Release => format!("{service} is released"),
         RolloutAction::Undo | RolloutAction::UndoTo(_) if rollout.state == RolloutState::RolledBack => {
             format!("{service} is rolled back")
         }

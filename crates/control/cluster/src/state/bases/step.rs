@@ -455,7 +455,11 @@ fn apply_rollout_action(
         RolloutAction::Retry => retry(record, base, name, at)?,
         RolloutAction::Undo => undo(record, name, at)?,
         RolloutAction::UndoTo(_) => return Err(RolloutRejection::ChosenSystem { base: name.clone() }),
-        RolloutAction::Restart | RolloutAction::RestartReplica(_) | RolloutAction::ForceRestartReplica(_) => {
+        RolloutAction::Restart
+        | RolloutAction::RestartReplica(_)
+        | RolloutAction::ForceRestartReplica(_)
+        | RolloutAction::Hold(_)
+        | RolloutAction::Release => {
             return Err(RolloutRejection::RestartedBase { base: name.clone() });
         }
     };

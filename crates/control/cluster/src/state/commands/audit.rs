@@ -54,6 +54,9 @@ impl Command {
         match self {
             Self::Trust { step, .. } => subject_of_trust(step),
             Self::Secret { step: SecretStep::Set { id, .. }, .. } => Some(format!("secret {id}")),
+            Self::Secret { step: SecretStep::Import { values, .. }, .. } => {
+                values.keys().next().map(|id| format!("secret {id} and {} more", values.len() - 1))
+            }
             Self::Secret { step: SecretStep::Remove { id, .. }, .. } => Some(format!("secret {id}, removed")),
             Self::Declare { stack, .. } => Some(format!("stack {}", stack.name)),
             Self::Repository {

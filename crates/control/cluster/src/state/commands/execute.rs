@@ -103,7 +103,7 @@ impl State {
                 self.check_volume_access(&removal.owner, author)
             }
             Command::Job { job, .. } => self.check_job(job, author),
-            Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
+            Command::Secret { step, .. } => step.changes().into_iter().try_for_each(|id| author.check_secret(id)),
             _ => Ok(()),
         }
     }

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use icefield_spec::{
-    LogSink, Name, ResolvedSpec, SecretName, SecretVersion, Service, ServiceName, Spec, StackName, Unit,
+    LogSink, Name, ResolvedSpec, SecretName, SecretVersion, ServiceName, Spec, StackName, Unit, is_reserved_secret,
 };
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +79,12 @@ impl Secrets {
         let (mut versions, missing) = self.newest_of(unit.secret_names(), &user, namespace);
         let pinned = unit.pinned_secrets();
         versions.retain(|name, _| pinned.contains(name));
+        if unit.has_optional_secrets() {
+            let own = self.records.iter().filter(|(id, _)| id.namespace.as_ref() == namespace);
+            let accepted = own.filter(|(id, _)| unit.accepts_secret(&id.name) && !is_reserved_secret(&id.name));
+            versions
+                .extend(accepted.filter_map(|(id, record)| Some((id.name.clone(), *record.versions.keys().last()?))));
+        }
         unit.secrets = versions;
         missing
     }
@@ -250,18 +256,20 @@ impl State {
     /// a new secret is no reason to run them again.
     pub(super) fn spec_with_newest(&self) -> Option<ResolvedSpec> {
         let current = self.spec.as_deref()?;
-        if secrets_in(current).all(BTreeMap::is_empty) {
+        if secrets_in(current).all(BTreeMap::is_empty) && !current.units().any(|(_, unit)| unit.has_optional_secrets())
+        {
             return None;
         }
         let mut next = current.clone();
         self.secrets.resolve(&mut next);
+        let is_incomplete = |unit: &Unit| unit.pinned_secrets().iter().any(|name| !unit.secrets.contains_key(name));
         for (service, before) in next.services.values_mut().zip(current.services.values()) {
-            if service.unit.secrets.len() < before.unit.secrets.len() {
+            if is_incomplete(&service.unit) {
                 service.unit.secrets.clone_from(&before.unit.secrets);
             }
         }
         for (job, before) in next.jobs.values_mut().zip(current.jobs.values()) {
-            if job.schedule.is_none() || job.unit.secrets.len() < before.unit.secrets.len() {
+            if job.schedule.is_none() || is_incomplete(&job.unit) {
                 job.unit.secrets.clone_from(&before.unit.secrets);
             }
         }
@@ -276,19 +284,19 @@ impl State {
     /// Returns the declared services, jobs and log sinks that use a secret.
     pub(crate) fn users_of(&self, id: &SecretId) -> Vec<ServiceName> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
-        let services = spec.services.iter().map(|(name, service)| (name, &service.namespace, &service.unit.secrets));
-        let jobs = spec.jobs.iter().map(|(name, job)| (name, &job.namespace, &job.unit.secrets));
-        let sinks = spec.log_sinks.iter().map(|(name, sink)| (name, &sink.namespace, &sink.secrets));
-        let uses = services
-            .chain(jobs)
-            .chain(sinks)
-            .filter(|(_, namespace, secrets)| **namespace == id.namespace && secrets.contains_key(&id.name));
-        let live = spec.services.iter().filter(|(_, Service { namespace, unit, .. })| {
-            *namespace == id.namespace
-                && !unit.secrets.contains_key(&id.name)
-                && unit.live_secrets().any(|name| *name == id.name)
-        });
-        uses.map(|(name, ..)| name).chain(live.map(|(name, _)| name)).cloned().chain(self.gateways_with(id)).collect()
+        let services = spec.services.iter().map(|(name, service)| (name, &service.namespace, &service.unit));
+        let jobs = spec.jobs.iter().map(|(name, job)| (name, &job.namespace, &job.unit));
+        let uses = |unit: &Unit| {
+            unit.secrets.contains_key(&id.name)
+                || unit.accepts_secret(&id.name)
+                || unit.live_secrets().any(|name| *name == id.name)
+        };
+        let units = services.chain(jobs).filter(|(_, namespace, unit)| **namespace == id.namespace && uses(unit));
+        let sinks = spec
+            .log_sinks
+            .iter()
+            .filter(|(_, sink)| sink.namespace == id.namespace && sink.secrets.contains_key(&id.name));
+        units.map(|(name, ..)| name).chain(sinks.map(|(name, _)| name)).cloned().chain(self.gateways_with(id)).collect()
     }
 
     /// Returns the users of a secret that get a new version at once, and those that keep theirs until the next apply.

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::StateVersion;
@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Grant, KeyRecord, SecretId, Secrets, Version};
-use crate::state::event::{EventDetails, SecretEvent};
+use crate::state::event::{EventBatch, EventDetails, SecretEvent};
 use crate::state::{Effect, NotFound, Rejection, SecretRejection, State};
 
 /// A change of the secrets. Sealed values were sealed by the server that proposed the change.
@@ -25,6 +25,13 @@ pub enum SecretStep {
         /// The user who sets it.
         by: String,
     },
+    /// Creates or updates several secrets of a namespace, with one rollout of each service that uses any.
+    Import {
+        /// The values, sealed with the current cluster key.
+        values: BTreeMap<SecretId, Sealed>,
+        /// The user who sets them.
+        by: String,
+    },
     /// Creates secrets with random values, except those that exist. The leader has checked the user's access.
     Generate {
         /// The values, sealed with the current cluster key.
@@ -36,7 +43,7 @@ pub enum SecretStep {
     Remove {
         /// The name and namespace of the secret.
         id: SecretId,
-        /// True to remove it even if services or jobs use it.
+        /// True to remove it even if services or jobs require it.
         force: bool,
     },
     /// Records a server's public key.
@@ -83,11 +90,12 @@ fn by_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Secr
 }
 
 impl SecretStep {
-    /// Returns the secret that a user changes with this step.
-    pub(in crate::state) fn changes(&self) -> Option<&SecretId> {
+    /// Returns the secrets that a user changes with this step.
+    pub(in crate::state) fn changes(&self) -> Vec<&SecretId> {
         match self {
-            Self::Set { id, .. } | Self::Remove { id, .. } => Some(id),
-            Self::Generate { .. } | Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => None,
+            Self::Set { id, .. } | Self::Remove { id, .. } => vec![id],
+            Self::Import { values, .. } => values.keys().collect(),
+            Self::Generate { .. } | Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => Vec::new(),
         }
     }
 }
@@ -101,9 +109,10 @@ impl State {
         step: SecretStep,
     ) -> Result<Effect, Rejection> {
         match step {
-            SecretStep::Set { id, sealed, by } => self.set_secret(version, at, id, sealed, by),
+            SecretStep::Set { id, sealed, by } => self.set_secrets(version, at, [(id, sealed)].into(), &by),
+            SecretStep::Import { values, by } => self.set_secrets(version, at, values, &by),
             SecretStep::Generate { values, by } => self.add_generated_secrets(at, values, &by),
-            SecretStep::Remove { id, force } => self.remove_secret(at, &id, force),
+            SecretStep::Remove { id, force } => self.remove_secret(version, at, &id, force),
             SecretStep::Public { server, public } => {
                 if self.secrets.servers.get(&server) == Some(&public) {
                     return Ok(Effect::Nothing);
@@ -131,44 +140,68 @@ impl State {
         }
     }
 
-    fn set_secret(
+    fn set_secrets(
         &mut self,
         version: StateVersion,
         at: Timestamp,
-        id: SecretId,
-        sealed: Sealed,
-        by: String,
+        values: BTreeMap<SecretId, Sealed>,
+        by: &str,
     ) -> Result<Effect, Rejection> {
-        if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
+        if self.secrets.key.as_ref().is_none_or(|key| values.values().any(|sealed| sealed.key != key.id)) {
             return Err(SecretRejection::KeyReplaced.into());
         }
         // Tenants that fill the store must not keep the servers from storing certificates.
-        let is_reserved = id.namespace.is_none() && is_reserved_secret(&id.name);
-        if !is_reserved && self.secrets.records.len() >= Secrets::MAX && !self.secrets.records.contains_key(&id) {
+        let is_reserved = |id: &SecretId| id.namespace.is_none() && is_reserved_secret(&id.name);
+        let new = values.keys().filter(|id| !is_reserved(id) && !self.secrets.records.contains_key(id)).count();
+        if new > 0 && self.secrets.records.len() + new > Secrets::MAX {
             return Err(SecretRejection::TooMany { limit: Secrets::MAX as u64 }.into());
         }
-        let number = Arc::make_mut(&mut self.secrets).add(id.clone(), Version { sealed, set: at, by });
-        let effect = self.effect_on_gateways(&id);
-        let (now, later) = self.consumers_of(&id);
-        let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
-        self.log(at, EventDetails::Secret(event));
+        let effect = self.effect_on_gateways(values.keys());
+        let mut events = EventBatch::new(at);
+        for (id, sealed) in values {
+            let number = Arc::make_mut(&mut self.secrets).add(id.clone(), Version { sealed, set: at, by: by.into() });
+            let (now, later) = self.consumers_of(&id);
+            events.add(EventDetails::Secret(SecretEvent::Set {
+                id,
+                version: number,
+                now: now.into(),
+                later: later.into(),
+            }));
+        }
+        self.log_all(events);
+        Ok(self.roll_out_secrets(version, at, effect))
+    }
+
+    /// Gives the services the secrets as they are now. Returns `otherwise` if that changes none of them.
+    fn roll_out_secrets(&mut self, version: StateVersion, at: Timestamp, otherwise: Effect) -> Effect {
         self.refresh_live_secrets();
         let Some(spec) = self.spec_with_newest() else {
             self.forget_versions();
-            return Ok(effect);
+            return otherwise;
         };
         let before = self.spec.clone();
         let events = self.adopt(version, at, spec);
         self.refresh_node_configs(&self.nodes_with_changed_sinks(before.as_deref()));
         self.log_all(events);
-        Ok(Effect::Basis)
+        Effect::Basis
     }
 
-    fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Rejection> {
+    fn remove_secret(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        id: &SecretId,
+        force: bool,
+    ) -> Result<Effect, Rejection> {
         if !self.secrets.records.contains_key(id) {
             return Err(NotFound::Secret(id.clone()).into());
         }
-        let users = self.users_of(id);
+        let mut users = self.users_of(id);
+        let units = self.spec.iter().flat_map(|spec| spec.units());
+        let optional =
+            units.filter(|(_, unit)| unit.accepts_secret(&id.name) && !unit.secret_names().contains(&id.name));
+        let optional: BTreeSet<_> = optional.map(|(name, _)| name).collect();
+        users.retain(|user| !optional.contains(user));
         if !users.is_empty() && !force {
             return Err(SecretRejection::InUse { id: id.clone(), users: users.into() }.into());
         }
@@ -177,12 +210,11 @@ impl State {
         }
         Arc::make_mut(&mut self.secrets).records.remove(id);
         self.log(at, EventDetails::Secret(SecretEvent::Removed { id: id.clone() }));
-        self.refresh_live_secrets();
-        Ok(self.effect_on_gateways(id))
+        Ok(self.roll_out_secrets(version, at, self.effect_on_gateways([id])))
     }
 
-    fn effect_on_gateways(&self, id: &SecretId) -> Effect {
-        if self.gateways_with(id).is_empty() { Effect::Noted } else { Effect::Basis }
+    fn effect_on_gateways<'a>(&self, ids: impl IntoIterator<Item = &'a SecretId>) -> Effect {
+        if ids.into_iter().all(|id| self.gateways_with(id).is_empty()) { Effect::Noted } else { Effect::Basis }
     }
 
     /// Returns the CAs with these sealed private keys. Returns `None` if they stay as they are, because there

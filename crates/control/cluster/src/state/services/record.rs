@@ -33,6 +33,9 @@ pub struct ServiceRecord {
     /// The replicas whose requested restart waits for the disruption budget.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub queued_restarts: BTreeSet<ReplicaIndex>,
+    /// The replicas that run without their program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) hold: Option<super::restart::Hold>,
     /// The sizes of the replicas, once the cluster has chosen any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<ChosenSizes>,
@@ -109,6 +112,7 @@ impl ServiceRecord {
             own: None,
             restarts: BTreeMap::new(),
             queued_restarts: BTreeSet::new(),
+            hold: None,
             sizes: None,
             basis: StateVersion::default(),
             rollout,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::ReplicaId;
 use icefield_plan::NodeConfig;
-use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
+use icefield_spec::{ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventBatch, EventDetails, PlacementEvent, RolloutEvent};
@@ -19,17 +19,41 @@ pub struct Restart {
     pub ended: Option<Timestamp>,
 }
 
+/// The replicas of a service whose containers run without their program, so that one-off commands can use their volumes and network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    /// The replica; `None` for all.
+    pub(super) index: Option<ReplicaIndex>,
+    /// A new release is not held, so it recovers from a client that has never released its hold.
+    pub(super) revision: Revision,
+}
+
 impl State {
+    pub(super) fn set_hold(&mut self, service: &ServiceName, hold: Option<Hold>) -> Effect {
+        let Some(record) = self.services.get_mut(service).filter(|record| record.hold != hold) else {
+            return Effect::Nothing;
+        };
+        record.hold = hold;
+        let placed = self.placed.placement().service(service.as_str());
+        let nodes: BTreeSet<_> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
+        self.refresh_node_configs(&nodes);
+        Effect::Basis
+    }
+
     /// Returns the restart ID that the agent sees for `replica`; 0 if it was never restarted.
     pub(crate) fn restart_of(&self, replica: &ReplicaId) -> u64 {
         let restart = self.services.get(&replica.service).and_then(|record| record.restarts.get(&replica.index));
         restart.map_or(0, |version| version.get())
     }
 
-    /// Adds the replicas' restart IDs to a node config.
+    /// Adds the replicas' restart IDs and holds to a node config.
     pub(in crate::state) fn fill_restarts(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             replica.restart = self.restart_of(id);
+            let hold = self.services.get(&id.service).and_then(|record| record.hold);
+            replica.held = hold.is_some_and(|hold| {
+                hold.revision == replica.revision && hold.index.is_none_or(|index| index == id.index)
+            });
         }
     }
 

@@ -4,6 +4,7 @@ use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::ReplicaId;
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
+use super::restart::Hold;
 use super::rollout::revisions;
 use crate::state::event::{EventDetails, RolloutEvent};
 use crate::state::{
@@ -58,6 +59,16 @@ impl State {
             RolloutAction::Promote => {
                 record.rollout.enter_phase(RolloutPhase::Rolling, at);
                 RolloutEvent::Promoted
+            }
+            RolloutAction::Hold(index) => {
+                let revision = index.and_then(|index| placed.get(&index).copied()).unwrap_or(record.target);
+                return Ok(self.set_hold(service, Some(Hold { index, revision })));
+            }
+            RolloutAction::Release => return Ok(self.set_hold(service, None)),
+            RolloutAction::Restart | RolloutAction::RestartReplica(_) | RolloutAction::ForceRestartReplica(_)
+                if record.hold.is_some() =>
+            {
+                return Ok(self.set_hold(service, None));
             }
             RolloutAction::Restart => return self.restart(at, service),
             RolloutAction::RestartReplica(index) | RolloutAction::ForceRestartReplica(index) => {

@@ -5,13 +5,14 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use icefield_api::{
-    Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest, Role, SCHEMA, SecretList,
-    SecretRequest, SecretResponse, SecretValue, ServerKeyRequest,
+    BuildSecrets, BuildSecretsRequest, Done, ErrorBody, ErrorCode, NodeSecrets, RegistryLogin, RegistryLoginRequest,
+    Role, SCHEMA, SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, SecretValue,
+    ServerKeyRequest,
 };
-use icefield_cluster::access::{Caller, NewSecretRead};
+use icefield_cluster::access::{Caller, Credentials, NewSecretRead};
 use icefield_cluster::state::{Author, MissingSecret, Rejection, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, State as Agreed, view};
-use icefield_pki::SiteCertificate;
+use icefield_pki::{Identity, SiteCertificate};
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
     GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretName, SecretVersion, Spec, StackName, Timestamp,
@@ -65,46 +66,86 @@ pub(crate) async fn set(
     JsonWrite(write, body): JsonWrite<SecretRequest>,
 ) -> Result<Json<SecretResponse>, ApiError> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
-    if value.reveal().len() > SecretValue::MAX_BYTES {
-        let message = format!("a secret must be at most {} KiB", SecretValue::MAX_BYTES >> 10);
+    let id = SecretId { namespace, name };
+    let changed = !store(&app, &sender, write, BTreeMap::from([(id.clone(), value)])).await?.is_empty();
+    let state = app.group.state().await;
+    let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
+    let (services, kept) = if changed { state.consumers_of(&id) } else { Default::default() };
+    Ok(Json(SecretResponse { schema: SCHEMA, version, changed, services, kept }))
+}
+
+/// Sets several secrets in one step.
+pub(crate) async fn import(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    JsonWrite(write, body): JsonWrite<SecretImport>,
+) -> Result<Json<SecretImportResponse>, ApiError> {
+    /// The maximum size of all names and values, in bytes. They become one entry of the log.
+    const MAX_BYTES: usize = 256 << 10;
+    const MAX_SECRETS: usize = 1_000;
+    let SecretImport { namespace, values } = body.parse().await?;
+    let bytes: usize = values.iter().map(|(name, value)| name.as_str().len() + value.reveal().len()).sum();
+    if values.len() > MAX_SECRETS || bytes > MAX_BYTES {
+        let message = format!("an import can have at most {MAX_SECRETS} secrets, with {} KiB", MAX_BYTES >> 10);
         return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
-    let id = SecretId { namespace, name };
-    check_reserved(&id, &sender)?;
-    let key = key_to_seal_with(&app).await?;
+    let values = values.into_iter().map(|(name, value)| (SecretId { namespace: namespace.clone(), name }, value));
+    let changed = store(&app, &sender, write, values.collect()).await?;
+    let state = app.group.state().await;
+    let (services, kept): (Vec<_>, Vec<_>) = changed.iter().map(|id| state.consumers_of(id)).unzip();
+    let [services, kept] = [services, kept].map(|lists| Vec::from_iter(BTreeSet::from_iter(lists.concat())));
+    let changed = changed.into_iter().map(|id| id.name).collect();
+    Ok(Json(SecretImportResponse { schema: SCHEMA, changed, services, kept }))
+}
+
+/// Stores those `values` of one namespace that differ from the current ones, and returns their IDs.
+async fn store(
+    app: &Arc<App>,
+    sender: &Sender,
+    write: Write,
+    mut values: BTreeMap<SecretId, SecretValue>,
+) -> Result<Vec<SecretId>, ApiError> {
+    let Some(first) = values.keys().next().cloned() else { return Ok(Vec::new()) };
+    for (id, value) in &values {
+        if value.reveal().len() > SecretValue::MAX_BYTES {
+            let message = format!("the secret {} must be at most {} KiB", id.name, SecretValue::MAX_BYTES >> 10);
+            return Err(ApiError::new(ErrorCode::TooLarge, message));
+        }
+        check_reserved(id, sender)?;
+    }
+    let key = key_to_seal_with(app).await?;
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
     let write = write.with_salted_hash(&*key.salt());
     let state = app.state().await?;
-    let write = write.with_namespace_access(&state, id.namespace.as_ref());
-    let first = app.previous_outcome(&write, &state).map(outcome_to_result).transpose()?;
-    if first.is_none() {
-        // The response says if the value is the current one, which only the secret's team may learn.
-        write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
-        check_quota(&state, &id, 1, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+    let write = write.with_namespace_access(&state, first.namespace.as_ref());
+    if app.previous_outcome(&write, &state).map(outcome_to_result).transpose()?.is_none() {
+        // The response says if a value is the current one, which only the secret's team may learn.
+        write.author().map_or(Ok(()), |author| author.check_secret(&first)).map_err(Rejection::from)?;
+        let new: Vec<&SecretId> = values.keys().filter(|id| state.secrets.newest(id).is_none()).collect();
+        if let Some(id) = new.first() {
+            check_quota(&state, id, new.len(), write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+        }
+        for (id, value) in &values {
+            if value.text().is_none() {
+                check_users(&state, id)?;
+            }
+            check_certificate(&state, id, value, app.clock.now())?;
+        }
+        let current = |id: &SecretId| key.open(&id.to_string(), &state.secrets.newest(id)?.1.sealed).ok();
+        values.retain(|id, value| current(id).as_ref() != Some(value));
     }
-    if first.is_none() && value.text().is_none() {
-        check_users(&state, &id)?;
+    let mut sealed = BTreeMap::new();
+    for (id, value) in &values {
+        sealed.insert(id.clone(), key.seal(&id.to_string(), value).map_err(failure)?);
     }
-    if first.is_none() {
-        check_certificate(&state, &id, &value, app.clock.now())?;
-    }
-    let before = if first.is_none() { state.secrets.newest(&id) } else { None };
-    let same = before.and_then(|(number, version)| {
-        let known = key.open(&id.to_string(), &version.sealed).ok()?;
-        (known == value).then_some(number)
-    });
-    if let Some(version) = same {
-        let (services, kept) = Default::default();
-        return Ok(Json(SecretResponse { schema: SCHEMA, version, changed: false, services, kept }));
-    }
-    let sealed = key.seal(&id.to_string(), &value).map_err(failure)?;
     let by = write.author().map_or_else(String::new, |author| author.actor);
-    let step = SecretStep::Set { id: id.clone(), sealed, by };
+    let step = match sealed.first_key_value() {
+        None => return Ok(Vec::new()),
+        Some((id, one)) if sealed.len() == 1 => SecretStep::Set { id: id.clone(), sealed: one.clone(), by },
+        Some(_) => SecretStep::Import { values: sealed, by },
+    };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
-    let state = app.group.state().await;
-    let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
-    let (services, kept) = state.consumers_of(&id);
-    Ok(Json(SecretResponse { schema: SCHEMA, version, changed: true, services, kept }))
+    Ok(values.into_keys().collect())
 }
 
 /// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
@@ -180,7 +221,8 @@ fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     for name in at_once.iter().chain(&later) {
         let service = spec.services.get(name).map(|service| &service.unit);
         let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };
-        if let Some((variable, _)) = unit.secret_variables().find(|(_, secret)| **secret == id.name) {
+        let named = unit.secret_variables().find(|(_, secret, _)| **secret == id.name).map(|(name, ..)| name.as_str());
+        if let Some(variable) = named.or(unit.accepts_secret(&id.name).then_some(id.name.as_str())) {
             let message = format!(
                 "{name} uses {id} as the environment variable {variable}, which must be text without NUL bytes; mount the secret \
                  as a file, or encode it, for example in base64"
@@ -245,10 +287,7 @@ pub(crate) async fn registry_login(
     let RegistryLoginRequest { secret, namespace, registry } = body.parse().await?;
     let id = SecretId { namespace, name: secret };
     let state = app.state().await?;
-    let own = state.with_environments(sender.author.namespaces.clone(), id.namespace.as_ref());
-    if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
-        return Err(ApiError::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
-    }
+    check_readable(&state, &id, &sender)?;
     let (number, version) =
         state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("secret {id} not found")))?;
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
@@ -259,6 +298,42 @@ pub(crate) async fn registry_login(
     })?;
     app.audit(sender.author.facts(None, format!("read registry credentials from {id} version {number}"))).await?;
     Ok(Json(login))
+}
+
+fn check_readable(state: &Agreed, id: &SecretId, sender: &Sender) -> Result<(), ApiError> {
+    let own = state.with_environments(sender.author.namespaces.clone(), id.namespace.as_ref());
+    if !own.is_empty() && !id.namespace.as_ref().is_some_and(|namespace| own.contains(namespace)) {
+        return Err(ApiError::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
+    }
+    Ok(())
+}
+
+/// Returns the secrets that a build mounts. Users themselves cannot read secrets, so the request must come from a server.
+pub(crate) async fn for_build(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    body: JsonBody<BuildSecretsRequest>,
+) -> Result<Json<BuildSecrets>, ApiError> {
+    let is_endpoint = matches!(sender.presented, Credentials::Certificate { identity: Identity::Server(_), .. });
+    if !is_endpoint && !matches!(sender.caller, Caller::Local) {
+        return Err(ApiError::new(ErrorCode::Forbidden, "only a git endpoint can read the secrets of a build"));
+    }
+    let BuildSecretsRequest { namespace, names } = body.parse().await?;
+    let state = app.state().await?;
+    let mut values = BTreeMap::new();
+    for name in names.into_iter().filter(|name| namespace.is_some() || !is_reserved_secret(name)) {
+        let id = SecretId { namespace: namespace.clone(), name };
+        check_readable(&state, &id, &sender)?;
+        let Some((number, version)) = state.secrets.newest(&id) else { continue };
+        let key =
+            app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
+        values.insert(id.name.clone(), (number, key.open(&id.to_string(), &version.sealed).map_err(failure)?));
+    }
+    if let Some(first) = values.keys().next() {
+        let first = SecretId { namespace, name: first.clone() };
+        app.audit(sender.author.facts(None, format!("read {first} and {} more for a build", values.len() - 1))).await?;
+    }
+    Ok(Json(BuildSecrets { schema: SCHEMA, values }))
 }
 
 /// Returns the decrypted secrets that a node's config names.

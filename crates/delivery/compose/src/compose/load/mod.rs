@@ -7,13 +7,17 @@ mod variables;
 
 use std::collections::BTreeMap;
 
+use icefield_spec::SecretName;
+
 use self::document::Document;
 pub(super) use self::long_syntax::port_range;
 use self::long_syntax::{expand_service, resolve_field, wrap};
 use self::merge::{merge, remove_duplicates};
+pub use self::variables::parse_env_file;
 use self::variables::{Interpolator, Variables};
+use super::secrets::{self, Part, SecretScope};
 use super::units::boolean;
-use super::{ComposeError, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, paths};
+use super::{ComposeError, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, SecretSource, paths};
 use crate::notes::{Notes, Severity};
 use crate::starlark::one_line;
 use crate::yaml::Yaml;
@@ -34,6 +38,9 @@ pub(super) struct LoadedProject {
     pub(super) definitions: Yaml,
     pub(super) notes: Notes,
     pub(super) budget: Budget,
+    pub(super) secret_scope: SecretScope,
+    /// The values that the project has for the variables in `x-icefield.secrets`.
+    pub(super) secrets: BTreeMap<SecretName, SecretSource>,
 }
 
 /// Bounds the work of a conversion. Variables, ranges and references can all multiply a small input.
@@ -62,6 +69,7 @@ impl Budget {
 
 pub(super) fn load(options: &ComposeOptions, files: &dyn ProjectFiles) -> Result<LoadedProject, ComposeError> {
     let mut loader = Loader { options, files, interpolator: Interpolator::default(), notes: Notes::default() };
+    loader.interpolator.secrets = SecretScope::new(options);
     let env_files = list_option(&options.env_files, &options.environment, "COMPOSE_ENV_FILES", ",");
     let mut variables = loader.variables(&env_files, ".", &options.environment)?;
     let compose_files = loader.compose_files(&variables);
@@ -69,6 +77,16 @@ pub(super) fn load(options: &ComposeOptions, files: &dyn ProjectFiles) -> Result
     let base = if options.files.is_empty() { paths::parent(&compose_files[0]) } else { ".".to_owned() };
     if base != "." && env_files.is_empty() {
         variables = loader.variables(&[], &base, &variables)?;
+    }
+    for name in ["COMPOSE_FILE", "COMPOSE_PROFILES"] {
+        if loader.interpolator.secrets.is_secret(name) {
+            loader.interpolator.secrets.public_value(name, &variables);
+        }
+    }
+    let secrets = loader.declare_secrets(&compose_files, &variables)?;
+    if !loader.interpolator.secrets.declared.is_empty() {
+        // Now the values that contain such a variable get references to it.
+        variables = loader.variables(&env_files, &base, &options.environment)?;
     }
     let name = loader.project_name(&compose_files, &base, &variables)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
@@ -94,13 +112,46 @@ pub(super) fn load(options: &ComposeOptions, files: &dyn ProjectFiles) -> Result
         return Err(ComposeError::TooLarge);
     }
     let Loader { interpolator, mut notes, .. } = loader;
+    if options.repository.is_some() {
+        check_passwords(&services, &interpolator)?;
+    }
     for name in &interpolator.unset {
-        notes.add(Severity::Info, name, "not set, so the empty string is used");
+        let severity = if interpolator.secrets.has_cluster { Severity::Doubtful } else { Severity::Info };
+        notes.add(severity, name, "not set, so the empty string is used");
+    }
+    for name in interpolator.secrets.misplaced.keys() {
+        notes.add(
+            Severity::Changed,
+            name,
+            "outside environment, command and healthcheck, the value in .env is used, not the secret",
+        );
     }
     for name in interpolator.used.iter().filter(|name| *name != "COMPOSE_PROJECT_NAME") {
         notes.add(Severity::Info, name, COPIED);
     }
-    Ok(LoadedProject { name, services, definitions, notes, budget: interpolator.budget })
+    Ok(LoadedProject {
+        name,
+        services,
+        definitions,
+        notes,
+        budget: interpolator.budget,
+        secret_scope: interpolator.secrets,
+        secrets,
+    })
+}
+
+/// Fails if a password would be empty. Under Compose, `.env` has it, which is rarely committed.
+fn check_passwords(services: &BTreeMap<String, Yaml>, interpolator: &Interpolator) -> Result<(), ComposeError> {
+    let values = services.values().flat_map(|keys| keys.at("environment").as_map());
+    let used = values.flat_map(|(_, value)| secrets::parts(value.as_text())).filter_map(|part| match part {
+        Part::Secret { name, default: Some("") } => Some(name),
+        _ => None,
+    });
+    let is_password = |name: &&str| ["PASSWORD", "SECRET"].iter().any(|word| name.to_ascii_uppercase().contains(word));
+    let mut missing: Vec<&str> = used.filter(|name| interpolator.unset.contains(*name)).filter(is_password).collect();
+    missing.sort_unstable();
+    missing.dedup();
+    if missing.is_empty() { Ok(()) } else { Err(ComposeError::MissingVariables(missing.join(", "))) }
 }
 
 const COPIED: &str = "the current values are copied; use secret() for passwords, and var() for what varies";
@@ -202,6 +253,29 @@ impl Loader<'_> {
         files
     }
 
+    /// Reads `x-icefield.secrets` of all services. Returns the values that the project has for them.
+    fn declare_secrets(
+        &mut self,
+        files: &[String],
+        variables: &Variables,
+    ) -> Result<BTreeMap<SecretName, SecretSource>, ComposeError> {
+        for file in files {
+            for mut document in self.parse(file)? {
+                for (_, mut service) in document.tree.take("services").entries() {
+                    let names = service.take("x-icefield.secrets").items();
+                    self.interpolator
+                        .secrets
+                        .declared
+                        .extend(names.iter().filter_map(|name| name.as_text().parse().ok()));
+                }
+            }
+        }
+        let scope = &self.interpolator.secrets;
+        let value =
+            |name: &SecretName| Some((name.clone(), SecretSource::Value(scope.plain(variables.get(name.as_str())?)?)));
+        Ok(scope.declared.iter().filter(|_| self.options.repository.is_none()).filter_map(value).collect())
+    }
+
     fn project_name(&mut self, files: &[String], base: &str, variables: &Variables) -> Result<String, ComposeError> {
         let given = self.options.name.as_ref().or_else(|| variables.get("COMPOSE_PROJECT_NAME"));
         if let Some(name) = given.filter(|name| !name.is_empty()) {
@@ -211,7 +285,7 @@ impl Loader<'_> {
         for file in files {
             for mut document in self.parse(file)? {
                 let mut declared = document.tree.take("name");
-                self.interpolator.tree(&mut declared, variables)?;
+                self.interpolator.tree(&mut declared, vec!["name"], variables)?;
                 if !declared.as_text().is_empty() {
                     declared.as_text().clone_into(&mut name);
                 }
@@ -227,7 +301,7 @@ impl Loader<'_> {
         let resolve = |path: &str| paths::resolve(&options.directory, scope.base, path);
         let mut documents = self.parse(path)?;
         for document in &mut documents {
-            self.interpolator.tree(&mut document.tree, scope.variables)?;
+            self.interpolator.tree(&mut document.tree, Vec::new(), scope.variables)?;
             if document.tree.at("services").as_map().len() > MAX_SERVICES {
                 return Err(ComposeError::TooLarge);
             }
@@ -237,7 +311,9 @@ impl Loader<'_> {
                         "services" => expand_service(definition, &resolve, &mut self.interpolator.budget)?,
                         "secrets" | "configs" => {
                             resolve_field(definition, "file", &resolve);
-                            if let Some(value) = scope.variables.get(definition.at("environment").as_text()) {
+                            let (name, secrets) = (definition.at("environment").as_text(), &self.interpolator.secrets);
+                            let value = scope.variables.get(name).filter(|_| !secrets.is_secret(name));
+                            if let Some(value) = value.and_then(|value| secrets.plain(value)) {
                                 self.interpolator.budget.charge(value.len())?;
                                 definition.insert("content", value.as_str().into());
                             }
@@ -345,18 +421,23 @@ impl Loader<'_> {
     /// Gives each entry without a value that of the variable with its name, if there is one.
     fn inherit_values(&mut self, map: Option<&mut Yaml>, variables: &Variables) -> Result<(), ComposeError> {
         for (name, value) in map.into_iter().flat_map(Yaml::entries_mut) {
-            if *value == Yaml::Null
-                && let Some(inherited) = self.interpolator.lookup(name, &[variables])?
-            {
-                *value = Yaml::Text(inherited);
+            if *value != Yaml::Null {
+                continue;
+            }
+            let inherited = self.interpolator.lookup(name, &[variables])?;
+            if inherited.is_some() || self.interpolator.secrets.is_secret(name) {
+                *value = Yaml::Text(self.interpolator.secrets.overlay(name, inherited.unwrap_or_default()));
             }
         }
         Ok(())
     }
 
-    /// Folds `env_file` into `environment`.
+    /// Folds `env_file` and `x-icefield.secrets` into `environment`. `env_file` stays true if the cluster's secrets stand for one.
     fn resolve_environment(&mut self, service: &mut Yaml, variables: &Variables) -> Result<(), ComposeError> {
         self.inherit_values(service.get_mut("build").and_then(|build| build.get_mut("args")), variables)?;
+        if let Some(build) = service.get_mut("build") {
+            self.interpolator.secrets.settle(build, &mut Vec::new(), variables);
+        }
         self.inherit_values(service.get_mut("environment"), variables)?;
         let environment = service.take("environment");
         let assigned = environment.as_map().iter().filter(|(_, value)| *value != Yaml::Null);
@@ -364,12 +445,21 @@ impl Loader<'_> {
         let mut found = Variables::new();
         for item in service.take("env_file").items() {
             let path = item.at("path").as_text();
-            if boolean(item.at("required").as_text()) == Some(false) && !self.is_file(path) {
+            let scope = &self.interpolator.secrets;
+            if scope.has_cluster && (path == ".env" || !self.is_file(path)) {
+                service.insert("env_file", "true".into());
+            }
+            if !self.is_file(path) {
+                let is_replaced = scope.is_provisional || scope.variables().next().is_some();
+                if boolean(item.at("required").as_text()) != Some(false) && !is_replaced {
+                    return Err(ComposeError::MissingEnvFile(one_line(path)));
+                }
                 continue;
             }
+            let earlier = std::mem::take(&mut found);
             let text = self.read(path)?;
             match item.at("format").as_text() {
-                "" => self.interpolator.env_file(path, &text, &[variables, &own], &mut found)?,
+                "" => self.interpolator.env_file(path, &text, &[variables, &own, &earlier], &mut found)?,
                 "raw" => {
                     let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
                     let pairs = lines.filter_map(|line| line.split_once('='));
@@ -377,14 +467,26 @@ impl Loader<'_> {
                 }
                 other => return Err(ComposeError::Invalid { key: "env_file format", value: one_line(other) }),
             }
+            let scope = &self.interpolator.secrets;
+            let overlay = |(name, value): (String, String)| {
+                let is_overlaid = path == ".env" || scope.declared.contains(name.as_str());
+                (name.clone(), if is_overlaid { scope.overlay(&name, value) } else { value })
+            };
+            found = earlier.into_iter().chain(found.into_iter().map(overlay)).collect();
             self.notes.add(Severity::Info, path, COPIED);
             if paths::is_host_path(path) || path.starts_with("../") {
                 self.notes.add(Severity::Info, "", format!("{path} was read from outside the project"));
             }
         }
+        for name in service.take("x-icefield.secrets").items() {
+            let name = name.as_text();
+            SecretName::new(name)
+                .map_err(|_| ComposeError::Invalid { key: "x-icefield.secrets", value: one_line(name) })?;
+            found.insert(name.to_owned(), secrets::reference(name, None));
+        }
         let mut merged = Yaml::Map(found.into_iter().map(|(name, value)| (name, Yaml::Text(value))).collect());
         merge(&mut merged, environment, &["services", "", "environment"]);
         service.insert("environment", merged);
-        Ok(())
+        self.interpolator.check()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Budget;
 use crate::compose::ComposeError;
+use crate::compose::secrets::{SecretScope, reference as secret_reference};
 use crate::starlark::one_line;
 use crate::yaml::Yaml;
 
@@ -20,6 +21,19 @@ pub(super) struct Interpolator {
     pub(super) used: BTreeSet<String>,
     /// The variables that had neither a value nor a default.
     pub(super) unset: BTreeSet<String>,
+    /// The required variables that had no value, each with the file's message.
+    missing: BTreeSet<String>,
+    pub(super) secrets: SecretScope,
+}
+
+/// Parses an environment file as Compose does. `file` is its name in errors, which show no values.
+///
+/// # Errors
+/// A line is malformed, or a required variable in it is missing.
+pub fn parse_env_file(file: &str, text: &str) -> Result<BTreeMap<String, String>, ComposeError> {
+    let mut found = Variables::new();
+    Interpolator::default().env_file(file, text, &[], &mut found)?;
+    Ok(found)
 }
 
 impl Interpolator {
@@ -30,13 +44,34 @@ impl Interpolator {
         Ok(Some(value.clone()))
     }
 
-    /// Expands all values of a tree. Keys are left alone, as in Compose.
-    pub(super) fn tree(&mut self, tree: &mut Yaml, variables: &Variables) -> Result<(), ComposeError> {
+    /// Expands all values of the tree at `path`. Keys are left alone, as in Compose.
+    pub(super) fn tree<'t>(
+        &mut self,
+        tree: &'t mut Yaml,
+        mut path: Vec<&'t str>,
+        variables: &Variables,
+    ) -> Result<(), ComposeError> {
+        self.expand_tree(tree, variables)?;
+        self.secrets.settle(tree, &mut path, variables);
+        self.check()
+    }
+
+    /// Fails if a variable so far has lacked the value that its place needs.
+    pub(super) fn check(&self) -> Result<(), ComposeError> {
+        if !self.missing.is_empty() && !self.secrets.is_provisional {
+            return Err(ComposeError::MissingVariables(Vec::from_iter(self.missing.clone()).join(", ")));
+        }
+        let misplaced = self.secrets.misplaced.iter().filter(|(_, has_value)| !**has_value);
+        let misplaced: Vec<String> = misplaced.map(|(name, _)| name.clone()).collect();
+        if misplaced.is_empty() { Ok(()) } else { Err(ComposeError::MisplacedSecrets(misplaced)) }
+    }
+
+    fn expand_tree(&mut self, tree: &mut Yaml, variables: &Variables) -> Result<(), ComposeError> {
         match tree {
             Yaml::Null => Ok(()),
             Yaml::Text(text) => self.expand(text, &[variables], 0).map(|expanded| *text = expanded),
-            Yaml::List(items) => items.iter_mut().try_for_each(|item| self.tree(item, variables)),
-            Yaml::Map(entries) => entries.iter_mut().try_for_each(|(_, value)| self.tree(value, variables)),
+            Yaml::List(items) => items.iter_mut().try_for_each(|item| self.expand_tree(item, variables)),
+            Yaml::Map(entries) => entries.iter_mut().try_for_each(|(_, value)| self.expand_tree(value, variables)),
         }
     }
 
@@ -70,7 +105,29 @@ impl Interpolator {
 
     /// Expands one reference, given without `${` and `}`.
     fn reference(&mut self, reference: &str, scopes: &[&Variables], depth: usize) -> Result<String, ComposeError> {
-        let (name, mut modifier) = reference.split_at(name_length(reference));
+        let (name, modifier) = reference.split_at(name_length(reference));
+        let operator = modifier.strip_prefix(':').unwrap_or(modifier);
+        if self.secrets.is_secret(name) {
+            return Ok(match (modifier.strip_prefix(":-"), operator.strip_prefix('+')) {
+                (_, Some(other)) => self.expand(other, scopes, depth + 1)?,
+                (Some(default), _) => {
+                    let default = self.expand(default, scopes, depth + 1)?;
+                    secret_reference(name, self.secrets.plain(&default).as_deref())
+                }
+                _ => secret_reference(name, None),
+            });
+        }
+        let value = self.plain_reference(name, modifier, scopes, depth)?;
+        Ok(if operator.starts_with('+') { value } else { self.secrets.overlay(name, value) })
+    }
+
+    fn plain_reference(
+        &mut self,
+        name: &str,
+        mut modifier: &str,
+        scopes: &[&Variables],
+        depth: usize,
+    ) -> Result<String, ComposeError> {
         let mut value = self.lookup(name, scopes)?;
         if modifier.is_empty() {
             if value.is_none() {
@@ -80,16 +137,17 @@ impl Interpolator {
         }
         if let Some(rest) = modifier.strip_prefix(':') {
             modifier = rest;
-            value = value.filter(|value| !value.is_empty());
+            value = value.filter(|value| self.secrets.plain(value).is_none_or(|value| !value.is_empty()));
         }
         match (modifier.split_at_checked(1), value) {
             (Some(("-" | "?", _)), Some(value)) => Ok(value),
             (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => self.expand(other, scopes, depth + 1),
             (Some(("+", _)), None) => Ok(String::new()),
             (Some(("?", message)), None) => {
-                Err(ComposeError::MissingVariable { name: one_line(name), message: one_line(message) })
+                self.missing.insert(one_line(format!("{name} ({message})").trim_end_matches(" ()")));
+                Ok(String::new())
             }
-            _ => Err(ComposeError::Interpolation(one_line(reference))),
+            _ => Err(ComposeError::Interpolation(one_line(name))),
         }
     }
 
@@ -121,7 +179,10 @@ impl Interpolator {
                 if let Some(after) = rest.strip_prefix(['=', ':']) {
                     rest = after.trim_start_matches([' ', '\t']);
                     let template = take_value(&mut rest).ok_or_else(malformed)?;
-                    let value = self.expand(&template, &[outer, &[&*found]].concat(), 0)?;
+                    let value = match self.expand(&template, &[outer, &[&*found]].concat(), 0) {
+                        Err(ComposeError::Interpolation(_)) => return Err(malformed()),
+                        value => value?,
+                    };
                     found.insert(name.to_owned(), value);
                 } else if let Some(value) = self.lookup(name, outer)? {
                     found.insert(name.to_owned(), value);
@@ -129,7 +190,7 @@ impl Interpolator {
             }
             rest = rest.trim_start();
         }
-        Ok(())
+        self.check()
     }
 }
 

@@ -76,6 +76,7 @@ fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
                 ports: BTreeMap::new(),
                 volumes: BTreeMap::new(),
                 restart: 0,
+                held: false,
                 uses: BTreeMap::new(),
                 size: None,
             },
@@ -190,6 +191,7 @@ fn incarnation(unit: &Unit) -> Incarnation {
         ip: None,
         volumes: BTreeMap::new(),
         restart: 0,
+        held: false,
     }
 }
 

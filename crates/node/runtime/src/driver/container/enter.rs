@@ -16,6 +16,7 @@ use rustix::thread::{
 };
 
 use super::INIT_PROCESS_FILE;
+use super::one_off::{self, RunRecord};
 use super::spec::ContainerSpec;
 use crate::context::Context as _;
 use crate::data::{ReplicaDir, record};
@@ -24,16 +25,26 @@ use crate::process::Process;
 
 /// Runs a task in a running container, and returns the exit status.
 pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -> io::Result<i32> {
+    let podman = |subcommand| {
+        let mut podman = container.podman.command();
+        podman.args([subcommand, "--interactive", "--detach-keys="]).stdin(Stdio::inherit());
+        if io::stdin().is_terminal() {
+            let term = std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM"));
+            podman.arg("--tty").args(term.map(|term| format!("--env=TERM={term}")));
+        }
+        podman
+    };
     match task {
         // Only the OCI runtime applies all of the container's restrictions, such as its seccomp filter.
         Task::Command(program, arguments) => {
-            let mut podman = container.podman.command();
-            podman.args(["exec", "--interactive", "--detach-keys="]).stdin(Stdio::inherit());
-            if io::stdin().is_terminal() {
-                let term = std::env::var(format!("{DEFERRED_ENV_PREFIX}TERM"));
-                podman.arg("--tty").args(term.map(|term| format!("--env=TERM={term}")));
-            }
-            Err(podman.arg(&container.main.name).arg(program).args(arguments).exec()).context("start Podman")
+            // Without a record, there is no container either, and Podman says so.
+            let record = RunRecord::read(container).unwrap_or_default();
+            let arguments =
+                arguments.iter().map(|word| word.to_str().map_or(word.clone(), |word| record.fill_in(word).into()));
+            Err(podman("exec").arg(&container.main.name).arg(program).args(arguments).exec()).context("start Podman")
+        }
+        Task::OneOff { entrypoint, arguments } => {
+            one_off::run(podman("run"), container, dirs, (entrypoint.as_deref(), arguments)).map(|never| match never {})
         }
         // The image needs no `tar` for these.
         Task::Pack(path) => join_file_system(dirs).map(|()| pack(path)),

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
+use icefield_spec::SecretVariable;
 use zeroize::Zeroizing;
 
 use super::SECRETS_MARKER_FILE;
@@ -24,6 +24,19 @@ pub(super) fn env_file_path(settings: &ContainerSpec) -> PathBuf {
     settings.podman.memory.join(format!("{}.env", settings.main.name))
 }
 
+/// Replaces each [`SecretVariable::deferred_reference`] in a word of a command by the `value` of its variable.
+pub(super) fn fill_in_secrets<'a>(word: &str, value: impl Fn(&str) -> Option<&'a str>) -> String {
+    let start = format!("${{{}", SecretVariable::REFERENCE_PREFIX);
+    let mut pieces = word.split(&start);
+    let mut filled = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        filled.extend(
+            piece.split_once('}').and_then(|(name, rest)| Some([value(name)?, rest])).unwrap_or([&start, piece]),
+        );
+    }
+    filled
+}
+
 /// The variables of all containers of a run.
 pub(super) struct ContainerVariables<'a> {
     spec: &'a LaunchSpec,
@@ -38,20 +51,31 @@ impl<'a> ContainerVariables<'a> {
         Self { spec, settings, secrets, stored: BTreeMap::new() }
     }
 
-    /// Writes the env file of `container`, and adds the options for its variables to `podman run`.
-    pub(super) fn add_options(&mut self, command: &mut Command, container: &ContainerRun) -> io::Result<()> {
+    /// Returns the secret variables of `container`.
+    pub(super) fn secrets_of(&self, container: &ContainerRun) -> BTreeMap<String, String> {
+        let task = container.task.as_ref();
+        self.secrets
+            .iter()
+            .filter_map(|(key, value)| Some((SecretVariables::name(task, key)?.to_owned(), value.as_str().to_owned())))
+            .collect()
+    }
+
+    /// Writes the env file of `container` to `path`, and returns the options of `podman run` for its variables.
+    pub(super) fn options(&mut self, container: &ContainerRun, path: &Path) -> io::Result<Vec<String>> {
+        let mut options = Vec::new();
         let task = container.task.as_ref();
         let plain = match task {
             Some(_) => &container.variables,
-            None if container.name == self.settings.main.name => &self.spec.program.environment,
-            None => return Ok(()),
+            None if self.settings.pause.as_ref().is_some_and(|pause| pause.name == container.name) => {
+                return Ok(options);
+            }
+            None => &self.spec.program.environment,
         };
         let plain = plain.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let secret =
             self.secrets.iter().filter_map(|(key, value)| Some((SecretVariables::name(task, key)?, value.as_str())));
-        let path = env_file_path(self.settings);
         let write = |text: &str| {
-            let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
+            let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
             file.write_all(text.as_bytes())
         };
         let mut lines = Zeroizing::new(String::new());
@@ -72,13 +96,13 @@ impl<'a> ContainerVariables<'a> {
                 fs::write(SECRETS_MARKER_FILE, self.stored.values().cloned().collect::<Vec<_>>().join("\n"))?;
                 write(value)?;
                 let mut create = self.settings.podman.command();
-                create.args(["secret", "create", &self.stored[&key]]).arg(&path);
+                create.args(["secret", "create", &self.stored[&key]]).arg(path);
                 run_tool(&mut create, Podman::TIMEOUT).context(format_args!("set the environment variable {name}"))?;
             }
-            command.arg(format!("--secret={},type=env,target={name}", self.stored[&key]));
+            options.push(format!("--secret={},type=env,target={name}", self.stored[&key]));
         }
         write(&lines)?;
-        command.arg("--env-file").arg(path);
-        Ok(())
+        options.push(format!("--env-file={}", path.display()));
+        Ok(options)
     }
 }

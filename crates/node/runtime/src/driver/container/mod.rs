@@ -9,7 +9,7 @@
 //! - `mounts` has the options for mounts; `mount_setup` prepares their sources before the first container starts, using `idmap`.
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `check` proves that the machine can run a container.
-//! - `enter` does tasks in a running container.
+//! - `enter` does tasks in a running container, and `one_off` starts another beside it.
 //! - `nixos` and `terminal` have what a container with its own systemd needs besides.
 
 mod check;
@@ -21,6 +21,7 @@ mod mount_setup;
 mod mounted_image;
 mod mounts;
 mod nixos;
+mod one_off;
 mod options;
 mod pod;
 mod run;
@@ -49,6 +50,7 @@ use crate::{Account, StartError};
 /// Marker files in a replica's directory. They exist while Podman may still hold its container, or secrets for it.
 const CONTAINER_MARKER_FILE: &str = "container";
 const SECRETS_MARKER_FILE: &str = "container-secrets";
+const ONE_OFF_MARKER_FILE: &str = "container-one-off";
 /// The record of the container's init process, in a replica's directory.
 const INIT_PROCESS_FILE: &str = "container.json";
 
@@ -113,7 +115,7 @@ impl Driver for ContainerDriver {
 
     fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         // Podman parses the container's /etc/passwd, which can have any size.
-        if matches!(task, Task::Command(..))
+        if matches!(task, Task::Command(..) | Task::OneOff { .. })
             && let Err(error) = join_monitor_cgroups(spec)
         {
             return fail(&error);
@@ -143,7 +145,10 @@ impl Driver for ContainerDriver {
             delete_or_warn(&record);
         };
         // The marker names the first container, on which all others depend.
-        remove(CONTAINER_MARKER_FILE, &["rm", "--depend", "--force", "--ignore", "--time=0"]);
+        for marker in [CONTAINER_MARKER_FILE, ONE_OFF_MARKER_FILE] {
+            remove(marker, &["rm", "--depend", "--force", "--ignore", "--time=0"]);
+        }
+        one_off::RunRecord::paths(&settings).iter().for_each(|path| delete_or_warn(path));
         remove(SECRETS_MARKER_FILE, &["secret", "rm"]);
         delete_or_warn(&environment::env_file_path(&settings));
         settings.mounts.clean_up(podman);

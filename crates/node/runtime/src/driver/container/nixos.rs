@@ -15,7 +15,7 @@ use super::spec::{Root, bind};
 use crate::StartError;
 use crate::accounts::ContainerIds;
 use crate::context::Context as _;
-use crate::driver::sandbox::{delete, text};
+use crate::driver::sandbox::{Draft, delete, text};
 use crate::driver::{DriverHost, Launch, built_closure};
 
 /// The maximum number of store paths in a container's closure. Each needs a bind mount and a Podman argument.
@@ -46,9 +46,7 @@ fn store_in(root: &Path, host: &DriverHost) -> PathBuf {
 /// Creates the root for `closure`, with a mount point for each of its paths. It blocks.
 pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> {
     let root = roots(host).join(closure.base_name());
-    if root.exists() {
-        return Ok(());
-    }
+    let Some(work) = Draft::of_missing(&root)? else { return Ok(()) };
     remove_unused(host);
     let paths = Nix::find(host.nix.clone()).and_then(|nix| nix.closure(closure)).map_err(io::Error::other)?.paths;
     if paths.len() > MAX_PATHS {
@@ -57,7 +55,7 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
             paths.len()
         )));
     }
-    let draft = roots(host).join("draft");
+    let draft = work.directory().join("root");
     let store = store_in(&draft, host);
     fs::create_dir_all(&store)?;
     for directory in store.ancestors().take_while(|directory| directory.starts_with(&draft)) {
@@ -83,7 +81,7 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
 
 /// Deletes the roots of closures that the agent has released.
 pub(super) fn remove_unused(host: &DriverHost) {
-    for root in fs::read_dir(roots(host)).into_iter().flatten().flatten() {
+    for root in Draft::sweep(&roots(host)) {
         if !host.dirs.closures().join(root.file_name()).is_symlink()
             && let Err(error) = delete(&root.path())
         {

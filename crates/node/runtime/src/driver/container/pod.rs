@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::task::Poll;
 
@@ -15,8 +15,9 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 use super::INIT_PROCESS_FILE;
-use super::environment::{ContainerVariables, env_file_path};
+use super::environment::{ContainerVariables, env_file_path, fill_in_secrets};
 use super::hook::NetworkSetup;
+use super::one_off::{OneOffSpec, RunRecord};
 use super::spec::{ContainerRun, ContainerSpec};
 use super::streams::ContainerStreams;
 use crate::context::Context as _;
@@ -103,7 +104,15 @@ impl<'a> Pod<'a> {
         let oom_kills_before = count_oom_kills(self.spec);
         let command = self.command(container)?;
         let mut streams = ContainerStreams::default();
-        let podman = streams.spawn(self.monitor, self.dirs, command, container)?;
+        let secrets = self.variables.secrets_of(container);
+        let image =
+            container.image.iter().map(|word| fill_in_secrets(word, |name| secrets.get(name).map(String::as_str)));
+        let podman = streams.spawn(
+            self.monitor,
+            self.dirs,
+            command,
+            &ContainerRun { image: image.collect(), ..container.clone() },
+        )?;
         let deadline = Instant::now() + Podman::TIMEOUT;
         let status = loop {
             if let Some(status) = self.monitor.take_status(podman) {
@@ -136,28 +145,46 @@ impl<'a> Pod<'a> {
 
     /// Returns the `podman run` of a container, without its streams and its image.
     fn command(&mut self, container: &ContainerRun) -> io::Result<Command> {
-        let first = &self.settings.first().name;
         let mut command = self.settings.podman.command();
-        let network_options = match &self.network {
-            Some(network) if container.name == *first => {
-                network.add_global_options(&mut command);
-                network.options()
-            }
+        if let Some(network) = self.network.as_ref().filter(|_| container.name == self.settings.first().name) {
+            network.add_global_options(&mut command);
+        }
+        command.args(["run", "--detach", "--name", &container.name]);
+        command.arg("--conmon-pidfile").arg(self.dirs.root().join(CONMON_PID));
+        command.arg("--pidfile").arg(self.dirs.root().join(INIT_PID));
+        command.args(self.options(container, &env_file_path(self.settings))?);
+        Ok(command)
+    }
+
+    /// Returns the options of a container that do not depend on who starts it. Its variables are written to `env_file`.
+    fn options(&mut self, container: &ContainerRun, env_file: &Path) -> io::Result<Vec<String>> {
+        const FIXED: [&str; 6] = [
+            "--rm",
+            "--no-healthcheck",
+            "--http-proxy=false",
+            "--systemd=false",
+            "--sdnotify=ignore",
+            "--passwd=false",
+        ];
+        let first = &self.settings.first().name;
+        let network = match &self.network {
+            Some(network) if container.name == *first => network.options(),
             Some(network) => {
                 network.file_options().into_iter().chain([format!("--network=container:{first}")]).collect()
             }
             None => vec!["--network=host".to_owned()],
         };
-        command.args(["run", "--detach", "--rm", "--no-healthcheck", "--http-proxy=false"]);
-        command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
-        command.arg("--conmon-pidfile").arg(self.dirs.root().join(CONMON_PID));
-        command.arg("--pidfile").arg(self.dirs.root().join(INIT_PID));
-        command
-            .args(network_options)
-            .args(limit_options(&self.spec.groups, self.spec.max_memory()))
-            .args(&container.options);
-        self.variables.add_options(&mut command, container)?;
-        Ok(command)
+        let limits = limit_options(&self.spec.groups, self.spec.max_memory());
+        let variables = self.variables.options(container, env_file)?;
+        Ok([FIXED.map(str::to_owned).into(), network, limits, container.options.clone(), variables].concat())
+    }
+
+    /// Writes the [`RunRecord`], if the run can have one-off containers.
+    pub(super) fn record(&mut self) -> io::Result<()> {
+        let Some(OneOffSpec { run, .. }) = &self.settings.one_off else { return Ok(()) };
+        let [_, env_file] = RunRecord::paths(self.settings);
+        RunRecord { options: self.options(run, &env_file)?, secrets: self.variables.secrets_of(run) }
+            .write(self.settings)
     }
 
     /// Handles the next event, or waits until `deadline`.

@@ -90,6 +90,7 @@ async fn run_containers(pod: &mut Pod<'_>) -> io::Result<Outcome> {
     if pod.is_stopping {
         return Ok(cancelled());
     }
+    pod.record()?;
     pod.start(&settings.main).await?;
     pod.monitor.set_ready()?;
     Ok(wait_for_exit(pod, &settings.main, &mut sidecars).await?.outcome)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::hook::ContainerNetwork;
 use super::mount_setup::MountSetup;
 use super::mounts::Mounts;
+use super::one_off::OneOffSpec;
 use super::options;
 use crate::StartError;
 use crate::driver::exec::expand_variables;
@@ -15,6 +16,9 @@ use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 
 /// The memory overhead of the monitor, Podman and networking.
 const MEMORY_OVERHEAD: Bytes = Bytes::new(128 << 20);
+
+/// The place of `catatonit` in a container with `--init`. With `-P`, it only waits.
+const PAUSE_PROGRAM: &str = "/run/podman-init";
 
 /// The settings of one run of a replica's containers.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,6 +29,8 @@ pub(super) struct ContainerSpec {
     pub(super) init_steps: Vec<ContainerRun>,
     pub(super) sidecars: Vec<ContainerRun>,
     pub(super) main: ContainerRun,
+    /// The container for a command of `icefield run`; `None` for a NixOS system.
+    pub(super) one_off: Option<OneOffSpec>,
     /// The replica's own network, if it has one.
     pub(super) network: Option<ContainerNetwork>,
     pub(super) mounts: MountSetup,
@@ -89,8 +95,14 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         _ => return Err(StartError::permanent("the unit is not a container")),
     };
     let closure = root.closure.take();
+    let root_words = root.image.clone();
+    if launch.incarnation.held && container.is_some() {
+        root.arguments = vec![PAUSE_PROGRAM.into(), "-P".into()];
+        root.options.push("--init".into());
+    }
     let mut main = container_run(host, launch, root)?;
     main.options.extend(mounts.add(container, image.as_ref())?);
+    let own_options = main.options.clone();
     let mut tasks = Vec::new();
     for task in launch.unit.run.tasks() {
         let run = task_run(host, launch, task, &mut mounts);
@@ -107,12 +119,28 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         });
     }
     let sidecars = tasks.split_off(container.map_or(0, |container| container.init_steps.len()));
+    tasks.retain(|_| !launch.incarnation.held);
+    let mut one_off = None;
+    if let Some(container) = container {
+        let mut options = own_options;
+        options.retain(|option| option != "--init" && !option.starts_with("--entrypoint="));
+        options.extend(options::extra_hosts(Some(container)));
+        options.extend(options::join_namespaces(launch, &pause.as_ref().unwrap_or(&main).name));
+        // So the kernel ends it with the main container, and it never uses volumes that the replica has released.
+        options.push(format!("--pid=container:{}", main.name));
+        let settings = image.map(|image| image.settings()).transpose().map_err(StartError::retryable)?;
+        let entrypoint = settings.unwrap_or_default().entrypoint(launch, container)?;
+        let run =
+            ContainerRun { name: format!("{}_run", main.name), options, image: root_words, ..ContainerRun::default() };
+        one_off = Some(OneOffSpec { run, entrypoint });
+    }
     let settings = ContainerSpec {
         podman,
         pause,
         init_steps: tasks,
         sidecars,
         main,
+        one_off,
         network: ContainerNetwork::of(host, launch)?,
         mounts: mounts.finish(),
         nice: launch.unit.process.nice,
@@ -171,7 +199,7 @@ fn task_run(
 
 /// Returns a container that only waits. Like the infra container of a Podman pod it runs `catatonit -P`, which `--init` mounts.
 fn pause_run(launch: &Launch<'_>, podman: &Podman) -> Result<ContainerRun, StartError> {
-    let own = ["--init", "--entrypoint=/run/podman-init", "--cap-drop=all"].map(str::to_owned).to_vec();
+    let own = ["--init", &format!("--entrypoint={PAUSE_PROGRAM}"), "--cap-drop=all"].map(str::to_owned).to_vec();
     Ok(ContainerRun {
         name: format!("{}_pause", container_name(launch)),
         options: [own, options::create_namespaces(launch), options::rlimits(BTreeMap::new())?].concat(),

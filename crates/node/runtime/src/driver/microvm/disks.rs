@@ -14,7 +14,7 @@ use crate::context::Context as _;
 use crate::data::access;
 use crate::driver::DriverHost;
 use crate::driver::host::HostFile;
-use crate::driver::sandbox::{NodeImage, Podman, delete, is_orphaned, run_tool_with_disk_guard};
+use crate::driver::sandbox::{Draft, NodeImage, Podman, delete, is_orphaned, run_tool_with_disk_guard};
 
 /// The size of a generated disk, in bytes. The file is sparse.
 const DISK_SIZE: u64 = 8 << 30;
@@ -66,21 +66,13 @@ pub(super) fn write_atomically(
     file: &Path,
     write: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    if file.exists() {
-        return Ok(());
-    }
     access::open_to_services(&host.dirs.machines())?;
-    let drafts = host.dirs.machines().join("drafts");
-    delete(&drafts)?;
-    fs::create_dir(&drafts)?;
-    let draft = drafts.join("draft");
-    let written = write(&draft).and_then(|()| {
-        fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
-        File::open(&draft)?.sync_all()?;
-        fs::rename(&draft, file)
-    });
-    delete(&drafts)?;
-    written
+    let Some(work) = Draft::of_missing(file)? else { return Ok(()) };
+    let draft = work.directory().join("draft");
+    write(&draft)?;
+    fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
+    File::open(&draft)?.sync_all()?;
+    fs::rename(&draft, file)
 }
 
 /// Deletes the files of packages that are gone, and those of earlier versions of the agent and of the kernel. Machines that still use
@@ -88,7 +80,7 @@ pub(super) fn write_atomically(
 pub(super) fn delete_unused(host: &DriverHost) {
     let current = [&host.program, &host.kernel, &host.initrd].into_iter().flatten();
     let is_current = |name: &str| current.clone().any(|file| name.ends_with(&file.version));
-    for entry in fs::read_dir(host.dirs.machines()).into_iter().flatten().flatten() {
+    for entry in Draft::sweep(&host.dirs.machines()) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_unused = if name.contains('.') { is_orphaned(host, &name) } else { !is_current(&name) };
         if is_unused && let Err(error) = delete(&entry.path()) {
@@ -109,7 +101,7 @@ fn directory_disk(host: &DriverHost, directory: &Path, disk: &Path, label: &str)
 
 fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<()> {
     let podman = Podman::open(host)?;
-    let is_needed = image.is_loaded(&podman);
+    let image = image.private_copy();
     image.load(&podman)?;
     File::create(disk)?.set_len(DISK_SIZE)?;
     // Without root, the image can be mounted only within Podman's user namespace, and only there its files have their owners.
@@ -122,9 +114,7 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
     let mut command = podman.userns_root_command("sh");
     command.args(["-c", &script, "sh"]).args(words).env("IMAGE", image.tag()).env("DISK", disk);
     let generated = run_tool_with_disk_guard(&host.dirs.machines(), &mut command, TIMEOUT);
-    if !is_needed {
-        image.unload(&podman);
-    }
+    image.unload(&podman);
     generated.context("create a disk from the image")
 }
 

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
@@ -9,9 +10,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::tool::check_free_space;
-use super::{Podman, delete, regular_file, run_tool, run_tool_with_disk_guard};
+use super::{Draft, Podman, regular_file, run_tool, run_tool_with_disk_guard};
 use crate::StartError;
 use crate::context::Context as _;
+use crate::data::record::{self, Durability};
 use crate::data::trash::delete_or_warn;
 use crate::driver::exec::expand_variables;
 use crate::driver::{DriverHost, Launch, not_built};
@@ -30,6 +32,9 @@ pub(crate) struct NodeImage {
     config: PathBuf,
     layers: Vec<PathBuf>,
 }
+
+/// The hexadecimal digest and the size in bytes of each layer that Podman got, by the file that it was made from.
+type CleanLayers = BTreeMap<PathBuf, (String, u64)>;
 
 /// The execution parameters of an OCI image config.
 #[derive(Debug, Default, Deserialize)]
@@ -78,28 +83,25 @@ impl NodeImage {
 
     /// Unpacks the image into Podman's storage, unless it is there.
     pub(crate) fn load(&self, podman: &Podman) -> io::Result<()> {
-        let loaded = podman.directory.join("images").join(&self.name);
-        if loaded.exists() {
-            return Ok(());
-        }
-        let layouts = podman.directory.join("layouts");
-        delete(&layouts)?;
-        let pulled = self.write_layout(&layouts.join(&self.name), &podman.directory).and_then(|id| {
+        let record = podman.images().join(&self.name);
+        let Some(draft) = Draft::of_missing(&record)? else { return Ok(()) };
+        let (id, layers) =
+            self.write_layout(&draft.directory().join(&self.name), podman).context("unpack its image")?;
+        podman.change_images(|| {
             let mut pull = podman.command();
             // A killed Podman leaves its copies of the layers there.
-            pull.env("TMPDIR", &layouts);
+            pull.env("TMPDIR", draft.directory());
             // Podman 4 names the image after the path. Podman 5 gives it no name.
-            pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
-            run_tool_with_disk_guard(&podman.directory, &mut pull, LOAD_TIMEOUT)?;
-            run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT)
-        });
-        delete(&layouts)?;
-        if pulled.is_err() {
-            // The next command deletes any partial layer that a killed Podman has left in its storage.
-            let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
-        }
-        pulled.context("unpack its image")?;
-        fs::write(loaded, "")
+            pull.current_dir(draft.directory()).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
+            let pulled = run_tool_with_disk_guard(&podman.directory, &mut pull, LOAD_TIMEOUT)
+                .and_then(|()| run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT));
+            if pulled.is_err() {
+                // This also deletes any partial layer that a killed Podman has left in its storage.
+                let _ = run_tool(podman.command().args(["rmi", "--ignore", &id.hex()]), Podman::TIMEOUT);
+            }
+            pulled.context("unpack its image")?;
+            record::write(&record, &layers, Durability::ThisBoot).map_err(io::Error::other)
+        })
     }
 
     /// Removes the image from Podman's storage.
@@ -107,16 +109,15 @@ impl NodeImage {
         unload(podman, &self.name);
     }
 
-    /// True if the image is in Podman's storage.
-    pub(crate) fn is_loaded(&self, podman: &Podman) -> bool {
-        podman.directory.join("images").join(&self.name).exists()
+    /// Returns the same image under a name that no container uses, so that it can be unloaded at any time. It shares the layers.
+    pub(crate) fn private_copy(&self) -> Self {
+        Self { name: format!("{}.copy", self.name), config: self.config.clone(), layers: self.layers.clone() }
     }
 
     /// Removes the images from Podman's storage whose packages are gone.
     pub(crate) fn unload_unused(host: &DriverHost) {
         let Some(podman) = Podman::find(&host.dirs) else { return };
-        let loaded = fs::read_dir(podman.directory.join("images")).into_iter().flatten().flatten();
-        let names = loaded.filter_map(|entry| entry.file_name().into_string().ok());
+        let names = Draft::sweep(&podman.images()).into_iter().filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| is_orphaned(host, name)).for_each(|name| unload(&podman, &name));
     }
 
@@ -127,29 +128,29 @@ impl NodeImage {
         Ok(config.context("read the container image's configuration")?.into())
     }
 
-    /// Writes an OCI image layout to `directory`, which is on the disk with `disk`. Returns the id that Podman will give the image.
+    /// Writes an OCI image layout to `directory`. Returns the id that Podman will give the image, and its layers.
     ///
-    /// Podman reads an image with the agent's permissions, so it gets only cleaned layers and the settings that it needs.
-    fn write_layout(&self, directory: &Path, disk: &Path) -> io::Result<Hash> {
+    /// Podman reads an image with the agent's permissions, so it gets only cleaned layers and the settings that it needs. It does
+    /// not open the layers that it has, so those are left out: a new release costs only what it has changed.
+    fn write_layout(&self, directory: &Path, podman: &Podman) -> io::Result<(Hash, CleanLayers)> {
         let blobs = directory.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
-        let describe = |kind: &str, hash: Hash, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{}", hash.hex()), "size": size});
+        let describe = |kind: &str, digest: &str, size: u64| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{digest}"), "size": size});
         let write = |kind: &str, value: &Value| {
             let text = value.to_string();
             let hash = Hash::of(text.as_bytes());
-            fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
+            fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, &hash.hex(), text.len() as u64)))
         };
         let mut layers = Vec::new();
         let mut capacity = MAX_IMAGE_BYTES;
-        let draft = directory.join("layer");
+        let records = Draft::sweep(&podman.images()).into_iter().map(|entry| entry.path());
+        let known: CleanLayers =
+            records.filter_map(|path| record::read_or_warn::<CleanLayers>(&path)).flatten().collect();
+        let mut own = CleanLayers::new();
         for layer in &self.layers {
-            let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
-            let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk });
-            icefield_archive::clean_layer(from, to, capacity)?;
-            let hash = Hash::read(File::open(&draft)?)?;
-            let size = fs::metadata(&draft)?.len();
-            fs::rename(&draft, blobs.join(hash.hex()))?;
-            layers.push(describe("layer.v1.tar", hash, size));
+            let (digest, size) = known.get(layer).cloned().map_or_else(|| clean_layer(layer, &blobs, capacity), Ok)?;
+            layers.push(describe("layer.v1.tar", &digest, size));
+            own.insert(layer.clone(), (digest, size));
             capacity = capacity.saturating_sub(size);
         }
         let given = self.read_config()?;
@@ -169,8 +170,20 @@ impl NodeImage {
             write("manifest.v1+json", &json!({"schemaVersion": 2, "config": config, "layers": layers}))?;
         fs::write(directory.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
         fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
-        Ok(id)
+        Ok((id, own))
     }
+}
+
+/// Writes the cleaned form of a layer to the directory `blobs`. Returns its digest and its size, which is at most `capacity` bytes.
+fn clean_layer(layer: &Path, blobs: &Path, capacity: u64) -> io::Result<(String, u64)> {
+    let draft = blobs.join("layer");
+    let from = BufReader::new(File::open(regular_file(layer.to_owned())?)?);
+    let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk: blobs });
+    icefield_archive::clean_layer(from, to, capacity)?;
+    let hash = Hash::read(File::open(&draft)?)?;
+    let size = fs::metadata(&draft)?.len();
+    fs::rename(&draft, blobs.join(hash.hex()))?;
+    Ok((hash.hex(), size))
 }
 
 /// A file writer that fails before the file system of `disk` fills up.
@@ -195,20 +208,29 @@ fn tag(name: &str) -> String {
 }
 
 fn unload(podman: &Podman, name: &str) {
-    // This fails while a container uses the image. It is retried later.
-    match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
-        Ok(()) => delete_or_warn(&podman.directory.join("images").join(name)),
-        Err(error) => tracing::debug!(%error, name, "cannot remove an image; will retry"),
+    let removed = podman.change_images(|| {
+        run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT)?;
+        delete_or_warn(&podman.images().join(name));
+        Ok(())
+    });
+    // It fails while a container uses the image.
+    if let Err(error) = removed {
+        tracing::debug!(%error, name, "cannot remove an image; will retry");
     }
 }
 
 impl ImageSettings {
+    /// Returns the container's own entry point, or else the image's.
+    pub(crate) fn entrypoint(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
+        match &container.entrypoint {
+            Some(own) => expand_variables(launch, own),
+            None => Ok(self.entrypoint.clone().unwrap_or_default()),
+        }
+    }
+
     /// Resolves a container's entrypoint and arguments by Docker's rules.
     pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
-        let entrypoint = match &container.entrypoint {
-            Some(own) => expand_variables(launch, own)?,
-            None => self.entrypoint.clone().unwrap_or_default(),
-        };
+        let entrypoint = self.entrypoint(launch, container)?;
         let command = match container.command.is_empty() && container.entrypoint.is_none() {
             true => self.cmd.clone().unwrap_or_default(),
             false => expand_variables(launch, &container.command)?,

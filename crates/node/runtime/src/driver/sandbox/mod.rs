@@ -4,6 +4,7 @@
 //! output and signals, and records readiness and the exit status in the replica's directory ([`RunProgress`]). Everything that it starts
 //! stays its descendant, so the replica can be killed without external tools.
 
+mod draft;
 mod image;
 mod monitor;
 mod podman;
@@ -18,6 +19,7 @@ use icefield_spec::{Bytes, Package};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(super) use self::draft::Draft;
 pub(super) use self::image::{ImageSettings, NodeImage, is_orphaned};
 pub(crate) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;

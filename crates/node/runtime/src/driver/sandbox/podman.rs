@@ -1,4 +1,4 @@
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -22,8 +22,12 @@ use crate::process::{Process, boot_id, signal_process};
 /// The directories of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
 const CONTAINER_STATE_DIRS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 
-/// The Podman of one agent. It has its own storage, which lasts until the machine reboots: images are loaded again from their packages
-/// then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
+/// The directories of Podman's storage that hold its images.
+const IMAGE_DIRS: [&str; 3] = ["overlay", "overlay-images", "overlay-layers"];
+
+/// The Podman of one agent, with its own storage. Its containers last until the machine reboots, and its images until they are unloaded.
+/// A storage that a power cut may have damaged is deleted, so it cannot keep a node from working: the images are then loaded again from
+/// their packages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Podman {
     program: PathBuf,
@@ -38,6 +42,8 @@ pub(crate) struct Podman {
     home: Option<String>,
     /// The OCI runtime, if not Podman's default.
     runtime: Option<PathBuf>,
+    /// True if Podman forgets its containers' layers at a reboot, which takes version 4.4 and root. Otherwise the whole storage goes.
+    is_transient: bool,
 }
 
 impl Podman {
@@ -63,8 +69,11 @@ impl Podman {
             Some(known) => Self { program, path, home, runtime, ..known },
             None => {
                 let memory = memory_directory(&host.dirs)?;
-                let podman =
-                    Self { program, directory: host.dirs.podman(), memory, boot: boot_id()?, path, home, runtime };
+                let mut probe = Command::new(&program);
+                let is_transient = geteuid().is_root()
+                    && run_tool(probe.args(["--transient-store", "--version"]), Self::TIMEOUT).is_ok();
+                let (directory, boot) = (host.dirs.podman(), boot_id()?);
+                let podman = Self { program, directory, memory, boot, path, home, runtime, is_transient };
                 podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
@@ -89,6 +98,31 @@ impl Podman {
         self.unshare(self.command(), program)
     }
 
+    /// Returns the directory with a file for each image that is loaded.
+    pub(crate) fn images(&self) -> PathBuf {
+        self.directory.join("images")
+    }
+
+    /// Runs `change`, which adds or removes an image. Podman does not sync what it unpacks, so a mark says that the storage is not to be
+    /// trusted after a reboot, until all is on the disk. Nothing waits for that.
+    pub(crate) fn change_images(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if !self.is_transient {
+            return change();
+        }
+        let mark = self.unsynced().join(random_hex::<8>()?);
+        icefield_fs::write_private(&mark, b"")?;
+        let changed = change();
+        std::thread::Builder::new().spawn(move || {
+            rustix::fs::syncfs(File::open(&mark)?)?;
+            fs::remove_file(mark)
+        })?;
+        changed
+    }
+
+    fn unsynced(&self) -> PathBuf {
+        self.directory.join("unsynced")
+    }
+
     /// Deletes all Podman state of the agent with this data directory. No container may be running.
     pub(crate) fn remove(dirs: &DataDir) {
         let Some(podman) = Self::find(dirs) else { return };
@@ -104,14 +138,37 @@ impl Podman {
     }
 
     fn set_up(&self) -> io::Result<()> {
+        if self.is_transient && fs::read_dir(self.unsynced()).is_ok_and(|mut marks| marks.next().is_none()) {
+            match self.set_up_with_images() {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::warn!(%error, "cannot use the images of the last boot; unpacking them again"),
+            }
+            delete_except(&self.memory, &[])?;
+        }
         self.delete_directory()?;
+        self.create_directories()
+    }
+
+    fn set_up_with_images(&self) -> io::Result<()> {
+        delete_except(&self.directory, &["storage", "images", "unsynced"])?;
+        delete_except(&self.directory.join("storage"), &IMAGE_DIRS)?;
+        self.create_directories()?;
+        // This deletes the writable layers of the last boot's containers.
+        run_tool(self.command().args(["system", "prune", "--external", "--force"]), Self::TIMEOUT)
+    }
+
+    fn create_directories(&self) -> io::Result<()> {
         // Podman 5 mounts a container's root file system below `TMPDIR`, in a directory that only that container's root can enter.
         for directory in self.directory.parent().into_iter().chain([&*self.directory, &self.directory.join("tmp")]) {
             open_to_services(directory).context(format_args!("create {}", directory.display()))?;
         }
         let storage = self.directory.join("storage");
-        for directory in [&storage, &self.directory.join("images")] {
-            DirBuilder::new().mode(0o700).create(directory).context(format_args!("create {}", directory.display()))?;
+        for directory in [&storage, &self.images()] {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            made.context(format_args!("create {}", directory.display()))?;
+        }
+        if self.is_transient {
+            fs::create_dir_all(self.unsynced())?;
         }
         fs::create_dir(self.directory.join("empty"))?;
         for name in CONTAINER_STATE_DIRS {
@@ -134,6 +191,7 @@ impl Podman {
         command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
         command.args(["--cgroup-manager=cgroupfs", "--events-backend=none", "--log-level=error"]);
+        command.args(self.is_transient.then_some("--transient-store"));
         if let Some(runtime) = &self.runtime {
             command.arg("--runtime").arg(runtime);
         }
@@ -181,6 +239,17 @@ impl Podman {
             tracing::warn!("{error}");
         }
     }
+}
+
+/// Deletes what is in `directory`, except for the entries with these names.
+fn delete_except(directory: &Path, kept: &[&str]) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if !kept.iter().any(|name| entry.file_name() == *name) {
+            delete(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates a tmpfs directory that only the agent can enter. Its path is short, because Podman puts sockets there.

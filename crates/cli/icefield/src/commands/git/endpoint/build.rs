@@ -34,7 +34,7 @@ struct Starlark;
 
 impl Evaluator for Starlark {
     fn project(&self, directory: &Path) -> impl ProjectFiles {
-        ComposeDirectory::confined(directory.into())
+        ComposeDirectory::in_repository(directory.into(), "/source".into())
     }
 
     fn evaluate(

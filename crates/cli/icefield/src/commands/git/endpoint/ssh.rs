@@ -14,8 +14,10 @@ use icefield_gitops::{
 };
 use icefield_spec::{RepositoryName, ServiceName, StackName};
 
-use crate::commands::logs;
 use crate::commands::logs::LogsArgs;
+use crate::commands::replica::run::{self, RunArgs};
+use crate::commands::secret::SecretArgs;
+use crate::commands::{logs, secret};
 use crate::output::Terminal;
 use crate::{connect, output, render};
 
@@ -36,6 +38,8 @@ enum SshCommand {
         name: Option<StackName>,
     },
     Logs(LogsArgs),
+    Secret(SecretArgs),
+    Run(RunArgs),
     /// Rolls back to the previous release, and resets the branch to its commit
     Rollback {
         /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
@@ -71,6 +75,16 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
         SshCommand::Status { name } => status(session, name.as_ref()).map(|()| 0),
         SshCommand::Rollback { name } => {
             rollback(session, build_settings, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0)
+        }
+        // It would be a file of the server.
+        SshCommand::Secret(arguments) if arguments.names_file() => {
+            Err(CommandError::new("over SSH, secrets come from stdin").hint("ssh HOST secret import < .env"))
+        }
+        SshCommand::Secret(arguments) => session.wait(secret::execute(&session.client, &arguments)),
+        SshCommand::Run(arguments) => {
+            let (hang_up, hung_up) = tokio::sync::oneshot::channel::<()>();
+            Session::on_hang_up(|| drop(hang_up));
+            session.wait(run::execute(&session.client, &arguments, hung_up))
         }
         SshCommand::Logs(arguments) => {
             Session::on_hang_up(|| std::process::exit(1));
