@@ -24,7 +24,7 @@
 
       devShells = forEachSystem (pkgs: {
         default = pkgs.mkShell {
-          packages = with pkgs; [ cargo cargo-nextest clippy git python3 rustc rustfmt ];
+          packages = with pkgs; [ cargo-nextest git python3 rustup ];
         };
       });
 

@@ -60,7 +60,7 @@ pub fn json_round_trip<T: Serialize + DeserializeOwned>(data: &[u8]) -> Option<T
 /// Corrects the checksum of each block that looks like a tar header. Nearly every mutation would otherwise be rejected at once.
 pub fn fix_tar_checksums(data: &[u8]) -> Vec<u8> {
     let mut fixed = data.to_vec();
-    for block in fixed.chunks_exact_mut(size_of::<tar::Header>()) {
+    for block in fixed.as_chunks_mut::<{ size_of::<tar::Header>() }>().0 {
         let mut header = tar::Header::from_byte_slice(block).clone();
         if header.as_ustar().is_some() || header.as_gnu().is_some() {
             header.set_cksum();

@@ -138,7 +138,7 @@ fn specs_that_would_exhaust_memory() {
         let text = serde_json::to_string(text).unwrap();
         unit(&format!(r#","files":{{"f":{{"mode":"0644","content":{{"kind":"template","template":{text}}}}}}}"#))
     };
-    let set = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";
+    let set = "{% set x = ('ΐ' * 12000000) | upper %}";
     let tolerate =
         |entries: usize| format!(r#"{},"rules":{{"tolerate":["a"{}]}}"#, unit(""), r#","a""#.repeat(entries));
     for (service, status, expected) in [

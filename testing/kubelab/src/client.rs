@@ -15,6 +15,7 @@ pub struct ApiClient {
 
 impl ApiClient {
     pub(crate) fn new(url: &str, token: &str) -> Self {
+        #[expect(deprecated, reason = "see `icefield_pki::provider`")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let http = reqwest::Client::builder().danger_accept_invalid_certs(true).no_proxy().build().unwrap();

@@ -1,7 +1,7 @@
 use std::ops::Range;
 
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// A random number generator for one purpose. The numbers for one purpose do not depend on how many are drawn for
 /// others.
@@ -21,22 +21,22 @@ impl Rng {
 
     /// Returns a number in `range`.
     pub(crate) fn within(&mut self, range: Range<u64>) -> u64 {
-        self.0.gen_range(range)
+        self.0.random_range(range)
     }
 
     /// Returns an index below `count`, which must not be 0.
     pub(crate) fn below(&mut self, count: usize) -> usize {
-        self.0.gen_range(0..count)
+        self.0.random_range(0..count)
     }
 
     /// Returns true with a probability of `permille` in a thousand.
     pub(crate) fn chance(&mut self, permille: u64) -> bool {
-        self.0.gen_range(0..1_000) < permille
+        self.0.random_range(0..1_000) < permille
     }
 
     /// Returns a seed for another generator.
     pub(crate) fn seed(&mut self) -> u64 {
-        self.0.gen_range(0..u64::MAX)
+        self.0.random_range(0..u64::MAX)
     }
 }
 

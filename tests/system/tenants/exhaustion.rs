@@ -14,7 +14,7 @@ fn a_template_with_huge_constants_is_rejected_and_audited() {
     for template in ["{{ 2 in [1] * 999999999999999 }}".to_owned(), r#"{{ "a" * 99999999 }}"#.repeat(40)] {
         let files = json!({"f": {"mode": "0644", "content": {"kind": "template", "template": template}}});
         let (status, body) = fleet.apply_unit(json!({"run": {"kind": "exec", "command": ["true"]}, "files": files}));
-        assert!((400..500).contains(&status) && body.contains("the template"), "{status}: {body}");
+        assert!((400..500).contains(&status) && body.contains("line 1: "), "{status}: {body}");
     }
     fleet.apply("bank", r#"program("db")"#);
     fleet.cluster.until("it is audited", &["cluster", "audit", "--json"], |log| {

@@ -32,7 +32,9 @@ pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError>
             ["tls.crt", "tls.key"].map(|key| BASE64.decode(secret.0["data"][key].as_str()?.as_bytes()).ok());
         let chain = CertificateDer::from_pem_slice(&chain?).ok()?;
         let key = PrivateKeyDer::from_pem_slice(&key?).ok()?;
-        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).ok()
+        #[expect(deprecated, reason = "see `icefield_pki::provider`")]
+        let builder = ServerConfig::builder();
+        builder.with_no_client_auth().with_single_cert(vec![chain], key).ok()
     });
     let message = "webhook certificate not found; run `icefield kubernetes scheduler install` first".into();
     config.map(Arc::new).ok_or(ApiError::Rejected { status: 404, message })

@@ -47,6 +47,7 @@ impl RunKey {
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
         let roots = Arc::new(roots);
+        #[expect(deprecated, reason = "see `icefield_pki::provider`")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;

@@ -114,6 +114,7 @@ impl Network {
     }
 }
 
+#[expect(deprecated, reason = "see `icefield_pki::provider`")]
 fn random_attempt() -> io::Result<u64> {
     let mut bytes = [0; 8];
     rustls::crypto::ring::default_provider()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use num_complex::Complex64;
 use prism_q::{Circuit, Instruction};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::shard::Shard;
 use super::{SimulationError, Work};
@@ -54,7 +54,7 @@ impl<'a> FinalVector<'a> {
         let rank = self.links.rank();
         let own = sum_before(rank)..sum_before(rank + 1);
         let mut random = SmallRng::seed_from_u64(self.task.settings.seed);
-        let draws = (0..self.task.settings.shots).map(|_| (random.r#gen::<f64>() * total).min(total.next_down()));
+        let draws = (0..self.task.settings.shots).map(|_| (random.random::<f64>() * total).min(total.next_down()));
         let mut draws: Vec<f64> = draws.filter(|draw| own.contains(draw)).collect();
         draws.sort_unstable_by(|a, b| b.total_cmp(a));
 

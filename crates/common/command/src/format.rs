@@ -22,7 +22,7 @@ pub fn size(bytes: u64) -> String {
 pub fn time(time: Timestamp, format: &str) -> String {
     let stamp = i64::try_from(time.millis()).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
     let stamp = stamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    stamp.to_zoned(TimeZone::system()).strftime(format).to_string()
+    stamp.to_zoned_datetime(TimeZone::system()).strftime(format).to_string()
 }
 
 /// Returns the first lines, and the number of those omitted.

@@ -107,6 +107,6 @@ pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
 pub use site::{SiteCertificate, SiteCertificateError, certificate_expiry, covering_names};
 pub use tls::{
     ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, no_roots_config,
-    server_config, unverified_config,
+    provider, server_config, unverified_config,
 };
 pub use token::{InvalidToken, Join, JoinToken, LocalToken, Token, TokenHash, TokenId, TokenKind, User, UserToken};

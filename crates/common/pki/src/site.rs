@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use icefield_spec::{Millis, Timestamp};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -61,7 +60,7 @@ impl SiteCertificate {
                 _ => None,
             });
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| SiteCertificateError::NoKey)?;
-        let key = CertifiedKey::from_der(chain.clone(), key, &ring::default_provider());
+        let key = CertifiedKey::from_der(chain.clone(), key, &crate::provider());
         let issuer = leaf.issuer().iter_organization().chain(leaf.issuer().iter_common_name());
         let issuer: Vec<&str> = issuer.filter_map(|part| part.as_str().ok()).collect();
         Ok(Self {

@@ -20,7 +20,9 @@ pub use unverified::unverified_config;
 pub(crate) const TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 pub(crate) const TLS13_IS_SUPPORTED: &str = "ring's provider has cipher suites for TLS 1.3";
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// Returns the cryptography of all TLS connections.
+#[expect(deprecated, reason = "the alternative with post-quantum key exchange, aws-lc, is a large C library")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -184,7 +184,7 @@ pub fn read_directory(disk: &Arc<dyn Disk>) -> Result<DirectoryContents, Directo
 
 /// Generates a unique random name for a new group.
 pub fn new_group() -> String {
-    format!("{:032x}", rand10::random::<u128>())
+    format!("{:032x}", rand::random::<u128>())
 }
 
 /// Writes the data directory of a single-server group. The metadata is written last, because it marks the directory as valid.

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use icefield_pki::rustls::crypto::ring::default_provider;
+use icefield_pki::provider;
 use icefield_pki::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, ServerConfig};
 
@@ -29,7 +29,7 @@ pub fn public_config(ca_bundle: &str) -> Result<ClientConfig, InvalidCertificate
     if added == 0 {
         return Err(InvalidCertificate::Missing("authority"));
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(provider());
     let mut config =
         builder.with_protocol_versions(DEFAULT_VERSIONS)?.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -49,7 +49,7 @@ pub fn certificate_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, I
     let key = pem::parse_many(key)?.into_iter().find(|one| one.tag().ends_with("PRIVATE KEY"));
     let key = key.ok_or(InvalidCertificate::Missing("private key"))?.into_contents();
     let key = PrivateKeyDer::try_from(key).map_err(|_| InvalidCertificate::Missing("supported private key"))?;
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(provider());
     let mut config =
         builder.with_protocol_versions(DEFAULT_VERSIONS)?.with_no_client_auth().with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

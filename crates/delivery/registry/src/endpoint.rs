@@ -45,7 +45,7 @@ impl Endpoint {
         let first = |names: [&str; 2]| names.into_iter().filter_map(&environment).find(|value| !value.is_empty());
         let proxy = first(["HTTPS_PROXY", "https_proxy"])?;
         let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        let matcher = Matcher::builder().https(proxy.clone()).no(exceptions).build();
+        let matcher = Matcher::builder().https(proxy.clone()).no(exceptions).build_lossy();
         let uri = format!("https://{}", self.location).parse().ok()?;
         matcher.intercept(&uri).is_some().then_some(proxy)
     }

@@ -63,6 +63,7 @@ pub fn worker_main(input: impl Read, mut output: impl Write) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     // This fails only if a provider is already installed.
+    #[expect(deprecated, reason = "see `icefield_pki::provider`")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let request: Request = serde_json::from_reader(input)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

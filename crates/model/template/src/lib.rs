@@ -1,7 +1,7 @@
 //! The engine for templates of configuration files. [`icefield_spec::template`] describes their data.
 //!
-//! A template is a program. Its steps and its output are limited, but its memory and time are not: one step can double a string, and
-//! the compiler already evaluates constant expressions. So servers and agents use this crate only through
+//! A template is a program. Its steps and its output are limited, but its memory and time are not: one step can scan a long string.
+//! So servers and agents use this crate only through
 //! [`icefield_worker::TemplateWorker`], in a process with limits. A test keeps it out of their dependency graphs.
 
 mod check;
@@ -13,6 +13,7 @@ mod worker;
 use std::io::{self, Write};
 
 use icefield_spec::template::{MAX_OUTPUT, TemplateData, TemplateError};
+use minijinja::syntax::SyntaxConfig;
 use minijinja::{Environment, UndefinedBehavior};
 
 pub use self::check::check_templates;
@@ -40,7 +41,9 @@ const RAW_HINT: &str = "for literal braces, wrap them in {% raw %} and {% endraw
 fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_keep_trailing_newline(true);
+    environment.set_syntax(
+        SyntaxConfig::builder().keep_trailing_newline(true).build().expect("the delimiters are the default ones"),
+    );
     environment.set_fuel(Some(MAX_STEPS));
     // The `debug` function would print every secret.
     environment.remove_global("debug");

@@ -1,5 +1,5 @@
 use icefield_spec::template::TemplateError;
-use minijinja::machinery::{Token, WhitespaceConfig, tokenize};
+use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 
 /// The maximum number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three times as many. The
@@ -17,7 +17,7 @@ const MAX_BRANCHES: usize = 200;
 pub(super) fn check_nesting(template: &str) -> Result<(), TemplateError> {
     let mut length = 0;
     let mut branches = 0;
-    let tokens = tokenize(template, false, SyntaxConfig, WhitespaceConfig::default());
+    let tokens = tokenize(template, false, SyntaxConfig::default());
     // Stops at an invalid token, which the parser will report.
     for (token, span) in tokens.map_while(Result::ok) {
         let error = |message: String, help: &str| {

@@ -60,7 +60,10 @@ fn renders_all_that_a_replica_has() {
 #[test]
 fn the_versions_of_a_secret_are_listed_oldest_first() {
     let template = "{{ secret_versions.key | tojson }}";
-    assert_eq!(render(template, &data()).unwrap(), r#"[{"version":9,"value":"old"},{"version":10,"value":"new"}]"#);
+    assert_eq!(
+        render(template, &data()).unwrap(),
+        r#"[{"version": 9, "value": "old"}, {"version": 10, "value": "new"}]"#
+    );
     assert_eq!(references(template).unwrap(), [Reference::SecretVersions("key".parse().unwrap())]);
 }
 

@@ -23,8 +23,8 @@ pub(super) fn values(data: &TemplateData) -> Value {
     all.insert("secret_versions".into(), map(&data.secret_versions, versions));
     all.insert("endpoints".into(), endpoints(&data.endpoints));
     let env = data.env.iter().map(|(name, text)| (name.clone(), Value::from(text.as_str())));
-    all.insert("env".into(), Value::from_iter(env));
-    Value::from_iter(all)
+    all.insert("env".into(), Value::from_pairs(env));
+    Value::from_pairs(all)
 }
 
 fn versions(all: &BTreeMap<SecretVersion, String>) -> Value {
@@ -33,7 +33,7 @@ fn versions(all: &BTreeMap<SecretVersion, String>) -> Value {
 
 /// Returns a map in which every `-` of a name is written as `_`.
 fn map<T>(entries: &BTreeMap<impl AsRef<str>, T>, value: impl Fn(&T) -> Value) -> Value {
-    Value::from_iter(entries.iter().map(|(name, entry)| (name.as_ref().replace('-', "_"), value(entry))))
+    Value::from_pairs(entries.iter().map(|(name, entry)| (name.as_ref().replace('-', "_"), value(entry))))
 }
 
 /// Returns the map of `endpoints`: from each service to its endpoints, and from each namespace to its services.
@@ -51,7 +51,7 @@ fn endpoints(all: &BTreeMap<ServiceRef, Vec<Peer>>) -> Value {
             None => entries.entry(name).or_default().own = Some(Arc::new(peers)),
         }
     }
-    Value::from_iter(entries.into_iter().map(|(name, entry)| (name, Value::from_object(entry))))
+    Value::from_pairs(entries.into_iter().map(|(name, entry)| (name, Value::from_object(entry))))
 }
 
 /// A value of the map `endpoints`: a service, a namespace, or both if they share a name. [`super::references`] rejects templates that would

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 const TESTS: [(&str, fn()); 9] = [
     ("submitted_references_are_replaced", submitted_references_are_replaced),
     ("all_templates_of_a_replica_are_rendered", all_templates_of_a_replica_are_rendered),
-    ("a_text_that_doubles", a_text_that_doubles),
+    ("a_huge_text", a_huge_text),
     ("steps_that_take_long", steps_that_take_long),
     ("failures_never_leak_secrets", failures_never_leak_secrets),
     ("a_spec_is_checked_with_its_templates", a_spec_is_checked_with_its_templates),
@@ -45,9 +45,8 @@ const TESTS: [(&str, fn()); 9] = [
     ("the_kernel_sets_the_limits", the_kernel_sets_the_limits),
 ];
 
-/// A template that doubles a string forty times.
-const DOUBLING: &str =
-    r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
+/// A template that needs too much memory, within the limit on steps: the capital of this letter is three times as long.
+const HUGE: &str = r#"{% set x = ("ΐ" * 12000000) | upper %}"#;
 
 fn worker() -> TemplateWorker {
     TemplateWorker::new(vec![std::env::current_exe().unwrap().into(), WORKER.into()])
@@ -70,14 +69,13 @@ fn all_templates_of_a_replica_are_rendered() {
     assert_eq!(texts, ["3\n", "hunter2", &large, ""]);
 }
 
-fn a_text_that_doubles() {
-    let (at, error) = failure(&["good", DOUBLING, "never come to"]);
+fn a_huge_text() {
+    let (at, error) = failure(&["good", HUGE, "never come to"]);
     assert_eq!((at, error.as_str()), (1, "the template needs more than 64 MiB of memory"));
 }
 
 fn steps_that_take_long() {
-    let slow = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(21) %}{% set n.x=n.x~n.x %}{% endfor %}
-        {% for i in range(100000) %}{% set y=n.x~"" %}{% endfor %}"#;
+    let slow = r#"{% set x = "a" * 9000000 %}{% for i in range(50000) %}{% set y = x[8999999] %}{% endfor %}"#;
     assert_eq!(failure(&[slow]), (0, "the template timed out after 5 s".into()));
 }
 
@@ -106,14 +104,14 @@ fn spec(templates: &[&str]) -> Spec {
 fn a_spec_is_checked_with_its_templates() {
     assert_eq!(worker().check(&mut spec(&["{{ ports.http }}"])).lines(), Vec::<String>::new());
     let peers = "{{ endpoints.web.http[0] }}";
-    let mut bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", DOUBLING, "{{ service | int }}"]);
+    let mut bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", HUGE, "{{ service | int }}"]);
     let problems = worker().check(&mut bad).lines();
     assert!(problems[2].contains("unknown template variable \"nothing\""), "{problems:#?}");
     assert!(problems[0].contains("when there are no endpoints"), "{problems:#?}");
     assert!(problems[1].starts_with("services.web.files.f1: "), "{problems:#?}");
-    let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (check for a string or \
+    let huge = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (check for a string or \
                     list that grows without bound)";
-    assert_eq!(problems[3..], [doubling], "what is after it is not tried");
+    assert_eq!(problems[3..], [huge], "what is after it is not tried");
 }
 
 fn submitted_references_are_replaced() {

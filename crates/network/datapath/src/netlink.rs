@@ -6,16 +6,18 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 
 use ipnet::Ipv4Net;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+    Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
+    NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
+
+const NETLINK_ROUTE: i32 = 0;
 
 /// A connection to the kernel. It stays in the network namespace in which it was opened. All methods return the kernel's errors.
 #[derive(Debug)]
@@ -153,7 +155,7 @@ impl Netlink {
         peer.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
         let mut message = named_link(name);
         message.attributes.push(LinkAttribute::Address(mac.to_vec()));
-        let peer = LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)));
+        let peer = LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
         self.add_link(message, vec![LinkInfo::Kind(InfoKind::Veth), peer])
     }
 
@@ -267,9 +269,8 @@ impl Netlink {
     fn request(&self, message: Message, flags: u16) -> io::Result<Vec<Message>> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
-        request.finalize();
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        request.emit(&mut bytes).map_err(io::Error::other)?;
         self.0.send(&bytes, 0)?;
 
         let mut responses = Vec::new();
@@ -281,7 +282,7 @@ impl Netlink {
                 rest = rest.get(response.header.length.next_multiple_of(4) as usize..).unwrap_or_default();
                 match response.payload {
                     NetlinkPayload::InnerMessage(message) => responses.push(message),
-                    NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                    NetlinkPayload::Error(error) if !error.is_ack() => return Err(error.to_io()),
                     NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => return Ok(responses),
                     _ => {}
                 }

@@ -4,8 +4,6 @@ use std::time::Duration;
 use std::{fs, io};
 
 use domain::base::Message;
-use rand::Rng as _;
-use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -144,7 +142,7 @@ struct ForwardedQuery<'a> {
 impl<'a> ForwardedQuery<'a> {
     fn new(query: &'a [u8]) -> Self {
         let mut sent = query.to_vec();
-        copy_id(&mut sent, &OsRng.r#gen::<[u8; 2]>());
+        copy_id(&mut sent, &rand::random::<[u8; 2]>());
         Self { query, sent }
     }
 

@@ -3,9 +3,6 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use rand::RngCore as _;
-use rand::rngs::OsRng;
-
 /// A session, written as `KEY` or `KEY.PIN`.
 ///
 /// The key selects a replica by rendezvous hashing. The pin names the replica that has served the session, so that it stays there when
@@ -22,7 +19,7 @@ impl Affinity {
     }
 
     pub(crate) fn random() -> Self {
-        Self::new(OsRng.next_u64().into())
+        Self::new(rand::random::<u64>().into())
     }
 
     pub(crate) fn of_address(address: IpAddr) -> Self {

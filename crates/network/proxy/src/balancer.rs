@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
 
 use crate::affinity::Affinity;
 use crate::on_demand::OnDemandBackend;
@@ -21,7 +21,7 @@ const MAX_LATENCY_BIAS: f32 = 8.0;
 const BUSY_LOAD: u32 = 16;
 
 thread_local! {
-    static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_entropy());
+    static RANDOM: RefCell<SmallRng> = RefCell::new(rand::make_rng());
 }
 
 /// Balances traffic over the healthy replicas behind a route or mesh address.
@@ -142,7 +142,7 @@ impl Balancer {
             let Some(replica) = group.pick(random, now, admits) else { continue };
             // Weighted reservoir sampling: each group replaces the current pick with a probability proportional to its share.
             total += share;
-            if chosen.is_none() || random.gen_range(0.0..1.0) * total < *share {
+            if chosen.is_none() || random.random_range(0.0..1.0) * total < *share {
                 chosen = Some(replica);
             }
         }
@@ -172,7 +172,7 @@ impl Group {
             return best_of_two(&self.far, random, now, admits);
         };
         let spills = !self.far.is_empty()
-            && (near.load() >= BUSY_LOAD || random.gen_range(0.0..1.0) < near.stats.lock().spillover_ratio());
+            && (near.load() >= BUSY_LOAD || random.random_range(0.0..1.0) < near.stats.lock().spillover_ratio());
         let far = spills.then(|| best_of_two(&self.far, random, now, admits)).flatten();
         Some(far.map_or(near, |far| cheaper(near, far, random, now)))
     }
@@ -187,7 +187,7 @@ fn best_of_two<'r>(
 ) -> Option<&'r Arc<Replica>> {
     let count = replicas.len();
     let mut draw = |first: usize, among: usize| {
-        let start = random.gen_range(0..among.max(1));
+        let start = random.random_range(0..among.max(1));
         (0..among).map(|step| (first + (start + step) % among) % count).find(|at| admits(&replicas[*at]))
     };
     let one = draw(0, count)?;
@@ -205,7 +205,7 @@ fn cheaper<'r>(
     let [own, others] = [one, other].map(|replica| {
         let stats = replica.stats.lock();
         // Slow start: a new replica competes normally in a growing fraction of comparisons, and otherwise wins only against a busy one.
-        let is_cold = random.gen_range(0.0..1.0) >= stats.slow_start_factor(now);
+        let is_cold = random.random_range(0.0..1.0) >= stats.slow_start_factor(now);
         (stats.latency(now), (replica.load() + 1) as f32, is_cold)
     });
     let shift = match (own.2, others.2) {

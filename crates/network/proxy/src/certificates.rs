@@ -140,7 +140,7 @@ fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
 
 /// Returns the gateway's TLS acceptor, which takes its certificates from the current table.
 pub(crate) fn acceptor(table: CurrentTable) -> Result<TlsAcceptor, rustls::Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(icefield_pki::provider());
     let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
     let mut config = builder.with_cert_resolver(Arc::new(Resolver(table)));
     config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), ACME_PROTOCOL.into()];

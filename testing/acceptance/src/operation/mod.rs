@@ -7,8 +7,8 @@ mod maintenance;
 mod releases;
 
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 pub use self::backups::BackupFault;
 use crate::Scenario;
@@ -102,7 +102,7 @@ impl Operation {
     /// Returns each operation once, except [`Self::BreakBackups`]. The order and the targets follow from `seed`.
     pub fn shuffled(seed: u64) -> Vec<Self> {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let replicas = rng.gen_range(2..=5);
+        let replicas = rng.random_range(2..=5);
         let mut target = || *[Target::Leader, Target::Database, Target::Other].choose(&mut rng).unwrap();
         let mut all = vec![
             Self::Release,

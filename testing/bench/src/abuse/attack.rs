@@ -259,7 +259,7 @@ fn growing_spec(random: &mut Random) -> Vec<u8> {
     // Servers try out templates in separate processes, whose CPU time the legitimate clients need too. So they are rare
     // here.
     if random.below(8) == 0 {
-        let template = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";
+        let template = "{% set x = ('ΐ' * 12000000) | upper %}";
         unit["files"] = json!({"f": {"mode": "0644", "content": {"kind": "template", "template": template}}});
     } else {
         tolerate = vec!["a"; 1_000_usize << random.below(7)];

@@ -39,8 +39,8 @@ fn random(qubits: u32) -> String {
         rotate_all(&mut text, qubits, &mut random);
         let mut order: Vec<u32> = (0..qubits).collect();
         order.sort_by_cached_key(|_| random.bits());
-        for pair in order.chunks_exact(2) {
-            let _ = writeln!(text, "cx q[{}], q[{}];", pair[0], pair[1]);
+        for [control, target] in order.as_chunks().0 {
+            let _ = writeln!(text, "cx q[{control}], q[{target}];");
         }
     }
     text

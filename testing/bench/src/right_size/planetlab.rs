@@ -13,7 +13,7 @@ use icefield_autoscale::overload::{Load, LoadedNode, growth_capacity, max_daily_
 use icefield_autoscale::{Calibration, CpuEstimate, FleetDay, size, vertical_proposal};
 use icefield_spec::{Bytes, Cpu, Policy, Size};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use serde::Serialize;
 
 use crate::Failure;
@@ -98,7 +98,7 @@ pub(super) fn measure(directory: &Path) -> Result<Option<Results>, Failure> {
     let default = 100.0 * Policy::default().overload_target();
     let of_subset = |seed| {
         let mut random = SmallRng::seed_from_u64(seed);
-        let subset = |pair: &Pair| Pair(pair.0.iter().filter(|_| random.gen_bool(SUBSETS.1)).cloned().collect());
+        let subset = |pair: &Pair| Pair(pair.0.iter().filter(|_| random.random_bool(SUBSETS.1)).cloned().collect());
         run_icefield(&Vec::from_iter(pairs.iter().map(subset)), default).overloaded_percent
     };
     let subsets: Vec<f64> = (0..SUBSETS.0).map(of_subset).collect();
@@ -230,6 +230,7 @@ impl SizedFleet {
 
     /// Counts the overload in the pass that starts at the sample `time` of the judged day.
     fn serve(&mut self, pair: &Pair, time: usize) {
+        #[expect(clippy::needless_range_loop, reason = "it indexes the series of every machine")]
         for at in DAY + time..DAY + time + PASS {
             let used = |node: &LoadedNode| node.services.iter().map(|machine| pair.0[*machine][at]).sum::<f32>();
             self.overloaded += self.nodes.iter().filter(|node| (used(node) * 1e3).round() as u64 > NODE).count();

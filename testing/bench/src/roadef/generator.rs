@@ -1,6 +1,6 @@
 use clap::Args;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 
 use super::instance::{Instance, Process, RoadefMachine, Service};
 
@@ -87,7 +87,7 @@ impl Enlargement {
 
 fn varied(need: i64, random: &mut SmallRng) -> i64 {
     let most = need / 100 * VARIATION;
-    need.saturating_add(random.gen_range(-most..=most))
+    need.saturating_add(random.random_range(-most..=most))
 }
 
 fn saturated(amount: i128) -> i64 {

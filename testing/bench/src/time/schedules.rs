@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use icefield_spec::{Name, Nanos};
 use icefield_tsn::{Link, Network, PeriodicFlow, PortName, Shaper, Switch};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use super::TimeArguments;
@@ -110,13 +110,13 @@ pub(super) fn thousand_flows() -> Result<TimeStatistics, Failure> {
         scenario.links.extend((0..20).map(|at| [at, at + 20, 2_000]));
         scenario.links.extend((0..19 + seed % 2).map(|at| [at, (at + 1) % 20, 2_000]));
         for _ in 0..1_000 {
-            let source = random.gen_range(0..20);
-            let step = random.gen_range(1..20);
-            let every = 1_000_000 << random.gen_range(0..4);
+            let source = random.random_range(0..20);
+            let step = random.random_range(1..20);
+            let every = 1_000_000 << random.random_range(0..4);
             scenario.flows.push([
                 20 + source,
                 20 + (source + step) % 20,
-                random.gen_range(100..=500),
+                random.random_range(100..=500),
                 every,
                 1_000_000,
             ]);

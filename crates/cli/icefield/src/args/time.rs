@@ -2,7 +2,7 @@ use std::str::FromStr;
 
 use icefield_spec::{Millis, Timestamp};
 use jiff::civil::{DateTime, Time};
-use jiff::{ToSpan as _, Zoned};
+use jiff::{ToSpan as _, ZonedDateTime};
 
 /// A point in time as users write it: a duration ago, a time of day, a date, or a date with a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,15 +12,15 @@ impl FromStr for TimeArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        parse_time(text, &Zoned::now())
+        parse_time(text, &ZonedDateTime::now())
     }
 }
 
 /// Parses a duration ago, a time of day, a date, or a date with a time.
-fn parse_time(text: &str, now: &Zoned) -> Result<TimeArgument, String> {
+fn parse_time(text: &str, now: &ZonedDateTime) -> Result<TimeArgument, String> {
     let unknown =
         || format!("invalid time {text:?}: expected a value like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
-    let local = |time: DateTime| time.to_zoned(now.time_zone().clone()).map_err(|_| unknown());
+    let local = |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).map_err(|_| unknown());
     let found = if let Ok(ago) = text.parse::<Millis>() {
         let ago = i64::try_from(ago.get()).map_err(|_| unknown())?;
         now.checked_sub(ago.milliseconds()).map_err(|_| unknown())?.timestamp()
@@ -43,11 +43,11 @@ mod tests {
 
     #[test]
     fn parses_common_time_formats() {
-        let now: Zoned = "2026-12-24T12:30:00+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-24T12:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let read = |text: &str| {
             let TimeArgument(found) = parse_time(text, &now).unwrap();
             let found = jiff::Timestamp::from_millisecond(found.millis().try_into().unwrap()).unwrap();
-            found.to_zoned(now.time_zone().clone()).strftime("%d %H:%M:%S").to_string()
+            found.to_zoned_datetime(now.time_zone().clone()).strftime("%d %H:%M:%S").to_string()
         };
         assert_eq!(read("2h"), "24 10:30:00");
         assert_eq!(read("90s"), "24 12:28:30");

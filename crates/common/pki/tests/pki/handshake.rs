@@ -76,7 +76,7 @@ fn assert_rejected(result: Result<Client, String>, side: &str, reason: &str) {
 fn sending(cluster: &Cluster, credential: &Credential, chain: Vec<CertificateDer<'static>>) -> Arc<ServerConfig> {
     let pem = credential.to_pem();
     let key = rustls::pki_types::pem::PemObject::from_pem_slice(pem.as_bytes()).unwrap();
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = icefield_pki::provider();
     let certified = CertifiedKey::new(chain, provider.key_provider.load_private_key(key).unwrap());
     let mut config = Arc::unwrap_or_clone(server_config(&cluster.bundle, credential));
     config.cert_resolver = Arc::new(SingleCertAndKey::from(certified));
@@ -188,7 +188,7 @@ fn the_authority_itself_is_not_a_server() {
     let cluster = Cluster::new();
     let record = serde_json::to_value(&cluster.authority).unwrap();
     let key = rustls::pki_types::pem::PemObject::from_pem_slice(record["key"].as_str().unwrap().as_bytes()).unwrap();
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = icefield_pki::provider();
     let chain = vec![cluster.authority.certificate().der().clone(); 2];
     let certified = CertifiedKey::new(chain, provider.key_provider.load_private_key(key).unwrap());
     let mut listening = Arc::unwrap_or_clone(server_config(&cluster.bundle, &cluster.credential(server("s1"))));
@@ -278,7 +278,7 @@ fn sessions_are_not_resumed() {
 #[test]
 fn older_versions_of_tls_are_not_spoken() {
     let cluster = Cluster::new();
-    let old = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let old = ClientConfig::builder_with_provider(icefield_pki::provider())
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()
         .with_root_certificates(rustls::RootCertStore::empty())

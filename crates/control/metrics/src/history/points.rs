@@ -92,7 +92,7 @@ impl Points {
         let counts = [self.times.len() as u32, self.columns.len() as u32];
         let numbers = counts.into_iter().chain(self.times.iter().flat_map(|(time, seconds)| [*time, *seconds]));
         let mut bytes: Vec<u8> = std::iter::once(PLAIN).chain(numbers.flat_map(u32::to_le_bytes)).collect();
-        bytes.extend(self.columns.keys().flat_map(|name| name.bytes().map(|byte| byte.max(b' ')).chain([b'\n'])));
+        bytes.extend(self.columns.keys().flat_map(|name| name.bytes().map(|byte| byte.max(b' ')).chain(*b"\n")));
         for byte in 0..4 {
             bytes.extend(self.columns.values().flatten().map(|value| value.to_le_bytes()[byte]));
         }

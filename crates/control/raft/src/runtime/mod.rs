@@ -6,8 +6,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
-use rand10::SeedableRng;
-use rand10::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use self::ordered_watch::OrderedWatch;
 
@@ -77,7 +77,7 @@ impl AsyncRuntime for Runtime {
     fn thread_rng() -> SmallRng {
         SEEDED.with_borrow_mut(|seeded| match seeded {
             Some(seeded) => SmallRng::from_rng(seeded),
-            None => SmallRng::from_rng(&mut rand10::rng()),
+            None => SmallRng::from_rng(&mut rand::rng()),
         })
     }
 }

@@ -64,8 +64,7 @@ impl Traces {
                 .map(|(index, placed)| (ReplicaId::new(name.clone(), index), placed.revision))
         });
         let before = before.collect();
-        let mut random = <rand::rngs::SmallRng as rand::SeedableRng>::from_entropy();
-        let (trace, span): (u128, u64) = rand::Rng::r#gen(&mut random);
+        let (trace, span): (u128, u64) = rand::random();
         let root = TraceParent { trace: parent.map_or(trace | 1, |parent| parent.trace), span: span | 1 };
         let trace =
             Arc::new(Trace { root, parent: parent.map(|parent| parent.span), started_at, collector, services, before });

@@ -7,7 +7,7 @@ use crate::propose::ProposeError;
 
 const PORT: u16 = 3000;
 /// The release lines, the preferred one first.
-const VERSIONS: [&str; 9] = ["24", "22", "20", "26", "25", "23", "18", "16", "14"];
+const VERSIONS: [&str; 9] = ["26", "24", "22", "20", "25", "23", "18", "16", "14"];
 const ENTRY_POINTS: [&str; 3] = ["server.js", "index.js", "app.js"];
 
 /// The commands of development servers. A project that starts with one is meant to be built and served as files.

@@ -33,7 +33,8 @@ const FLASK: (&str, &str) = ("app.py", "site: Flask = flask.Flask (__name__)");
 
 #[test]
 fn lock_files_version_files_and_frameworks_are_honoured() {
-    let cases: [(&[(&str, &str)], &[&str]); 14] = [
+    type Files = &'static [(&'static str, &'static str)];
+    let cases: [(Files, &[&str]); 14] = [
         (&[SERVER], &["FROM node:22 AS", "COPY package*.json", "npm install", "exec npm run start"]),
         (&[SERVER, ("package-lock.json", ""), (".nvmrc", "v20.11.1\n")], &["node:20.11.1-slim", "npm ci"]),
         (&[SERVER, ("pnpm-lock.yaml", "lockfileVersion: '6.0'")], &["pnpm@8", "--frozen-lockfile"]),

@@ -262,10 +262,7 @@ fn begin_attempt(
     report.outcome = SyncOutcome::Failed;
     report.failures = report.failures.saturating_add(1);
     // A build failure may be transient, so retry with exponential backoff.
-    if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == PERMANENT_FAILURE) {
-        return false;
-    }
-    true
+    report.failures.is_power_of_two() || (before != SyncOutcome::Failed && report.failures != PERMANENT_FAILURE)
 }
 
 /// Formats an edit as a commit message line.

@@ -62,7 +62,7 @@ fn every_example_works() {
 fn every_parameter_takes_what_it_says_it_takes() {
     // Some parameters exclude each other. A daemon has neither a number of replicas nor a spread, and cannot be a
     // singleton or a gang. A flake brings its own nixpkgs. A gateway in a namespace cannot use acme(). A headless service has
-    // no virtual ports, and only a container has env_secrets. The others are two ways to say the same.
+    // no virtual ports, only a container has env_secrets, and only a writable bind has backups. The others are two ways to say the same.
     let excluded: [&[&str]; 2] = [
         &["daemon", "percent", "manual_promotion", "flake", "headless"],
         &["replicas", "spread", "singleton", "gang", "count", "bake_time", "nixpkgs", "virtual_ports", "store"],
@@ -71,6 +71,8 @@ fn every_parameter_takes_what_it_says_it_takes() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
                 ("pool", "count") | ("store", _) => false,
+                ("bind", "read_only") => excluded.contains(&"daemon"),
+                ("bind", "backup") => !excluded.contains(&"daemon"),
                 ("base", "root" | "unmanaged") | ("gateway", "namespace") | ("pool", "join") | (_, "env_secrets") => {
                     true
                 }

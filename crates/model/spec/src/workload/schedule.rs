@@ -101,7 +101,7 @@ impl ParsedSchedule {
     pub fn next_run_after(&self, at: Timestamp) -> Option<Timestamp> {
         let at = jiff::Timestamp::from_millisecond(i64::try_from(at.millis()).ok()?).ok()?;
         let next = if self.is_every_hour {
-            self.cron.find_next_occurrence(&at.to_zoned(self.zone.clone()), false).ok()?.timestamp()
+            self.cron.find_next_occurrence(&at.to_zoned_datetime(self.zone.clone()), false).ok()?.timestamp()
         } else {
             self.next_on_calendar(at)?
         };
@@ -115,7 +115,7 @@ impl ParsedSchedule {
     fn next_on_calendar(&self, at: jiff::Timestamp) -> Option<jiff::Timestamp> {
         let mut local = self.zone.to_datetime(at);
         loop {
-            let without_zone = local.to_zoned(TimeZone::UTC).ok()?;
+            let without_zone = local.to_zoned_datetime(TimeZone::UTC).ok()?;
             local = self.cron.find_next_occurrence(&without_zone, false).ok()?.datetime();
             let time = self.first_instant(local)?;
             // In a repeated hour, the first occurrence may already be over.
@@ -228,7 +228,7 @@ mod tests {
         for _ in 0..count {
             at = timetable.next_run_after(at).unwrap();
             let time = jiff::Timestamp::from_millisecond(i64::try_from(at.millis()).unwrap()).unwrap();
-            times.push(time.to_zoned(timetable.zone.clone()).strftime("%d.%m. %H:%M %Z").to_string());
+            times.push(time.to_zoned_datetime(timetable.zone.clone()).strftime("%d.%m. %H:%M %Z").to_string());
         }
         times
     }

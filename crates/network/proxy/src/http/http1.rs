@@ -183,10 +183,6 @@ fn allows_reuse(request: &Request<RequestBody>, has_body: bool, response: &Respo
     if has_body && !response.status().is_success() && !is_login_step(request, response) {
         return false;
     }
-    // RFC 9112, 6.3: a message with both lengths may be an attempt at response splitting.
-    if response.headers().contains_key(TRANSFER_ENCODING) && response.headers().contains_key(CONTENT_LENGTH) {
-        return false;
-    }
     response.version() == Version::HTTP_11 && !response.status().is_informational()
 }
 

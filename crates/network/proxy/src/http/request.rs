@@ -318,7 +318,7 @@ impl Drop for Exchange {
             }
         };
         // An error means that the count is at its limit.
-        let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
+        let _ = self.connection.cancelled.try_update(Relaxed, Relaxed, count);
         let Some((method, uri, version)) = self.logged.as_deref() else { return };
         // The query is omitted, because it often holds tokens.
         let method = method.as_str();

@@ -20,11 +20,9 @@ fn with_template(unit: Unit, template: &str) -> Unit {
 async fn a_template_over_its_limits_blocks_only_its_own_replica() {
     let fixture = Fixture::running().await;
     let sleep = || exec(&["sleep", "1000"]);
-    let set = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
-    let memory = with_template(sleep(), set);
-    let set = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(21) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
-    let time =
-        with_template(sleep(), &format!("{set}{{% for i in range(100000) %}}{{% set y=n.x~'' %}}{{% endfor %}}"));
+    let memory = with_template(sleep(), r#"{% set x = ("ΐ" * 12000000) | upper %}"#);
+    let slow = r#"{% set x = "a" * 9000000 %}{% for i in range(50000) %}{% set y = x[8999999] %}{% endfor %}"#;
+    let time = with_template(sleep(), slow);
     fixture.want(1, &[("web/0", &memory), ("slow/0", &time), ("api/0", &sleep())]);
     fixture.report("api/0", |report| report.pid.is_some()).await;
     assert_ne!(fixture.report("slow/0", |_| true).await.state, ReplicaState::Failed, "it waited for the others");

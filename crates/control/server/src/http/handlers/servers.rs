@@ -11,8 +11,6 @@ use icefield_cluster::state::{Proposal, TrustStep};
 use icefield_pki::Identity;
 use icefield_raft::{Member, MemberInfo, MembershipError};
 use icefield_spec::Name;
-use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
 use serde::Deserialize;
 
 use super::server_url::server_url;
@@ -176,7 +174,7 @@ async fn servers(app: &App) -> Servers {
 
 /// Generates a Raft ID. It is large and random, but small enough that every JSON parser reads it exactly.
 fn random_raft_id() -> u64 {
-    SmallRng::from_entropy().next_u64() >> 12 | 1 << 51
+    rand::random::<u64>() >> 12 | 1 << 51
 }
 
 fn is_name(text: &str) -> bool {

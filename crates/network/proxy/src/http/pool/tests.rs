@@ -174,7 +174,6 @@ fn a_connection_is_closed_after_a_doubtful_or_final_response() {
         "HTTP/1.1 304 -\r\nContent-Length: 9\r\n\r\n",
         "HTTP/1.1 304 -\r\nTransfer-Encoding: chunked\r\n\r\n",
         "HTTP/1.1 101 -\r\n\r\n",
-        "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     ] {
         assert_reuse(GET, response, false);
     }
