@@ -121,9 +121,9 @@ fn a_damaged_copy_is_noticed() {
     changed[at + 5_000] = 2;
     let result = unpacked(&changed, &directory.path().join("changed"));
     assert!(matches!(result, Err(ExactUnpackError::Checksum)), "{result:?}");
-    for length in [0, 700, 6_000, archive.len() - 2_048] {
+    for length in [0, 512, 700, 1_024, 6_000, archive.len() - 2_048] {
         let result = unpacked(&archive[..length], &directory.path().join(length.to_string()));
-        assert!(!result.is_ok_and(|done| done.has_checksum), "cut off at {length}");
+        assert!(result.is_err(), "cut off at {length}");
     }
 }
 

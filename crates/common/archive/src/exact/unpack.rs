@@ -128,6 +128,10 @@ fn unpack(
         // The rest of an entry is no header.
         io::copy(&mut entry, &mut io::sink()).map_err(ExactUnpackError::Read)?;
     }
+    // The tar library accepts an archive that is cut off between two entries.
+    if unpacker.state.borrow().has_failed() {
+        return Err(ExactUnpackError::Read(io::Error::other("it has no end-of-archive marker")));
+    }
     if unpacker.expects_root {
         return Err(ExactUnpackError::NoRoot);
     }
