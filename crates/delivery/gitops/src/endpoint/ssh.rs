@@ -64,7 +64,9 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     config.auth_rejection_time_initial = Some(Duration::ZERO);
     config.auth_rejection_time = Duration::from_millis(20);
     config.max_channels = 8;
-    config.channel_buffer_size = 16;
+    // A full queue stops the whole connection. While a command is busy with its output, the queue fills with a window of input (2 MiB),
+    // which the client's acknowledgements of that output split into many messages.
+    config.channel_buffer_size = 256;
     config.keepalive_interval = Some(Duration::from_secs(15));
     config.nodelay = true;
     let config = Arc::new(config);

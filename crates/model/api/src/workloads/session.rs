@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -30,6 +31,9 @@ pub enum SessionRequest {
         /// The program to run instead of the entry point; empty for none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         entrypoint: Option<String>,
+        /// Variables that add to those of the service, or replace them. They are not audited.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        env: BTreeMap<String, String>,
         /// The client's terminal, if the command gets one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalRequest>,

@@ -46,9 +46,9 @@ impl Command {
             }
             SessionRequest::Exec { command, input, terminal: None } => ("command", command, input, None),
             SessionRequest::Exec { command, input, terminal } => ("terminal", command, input, terminal),
-            SessionRequest::Run { command, entrypoint, terminal } => {
-                let entrypoint = entrypoint.map(|program| format!("={program}")).unwrap_or_default();
-                ("run", [vec![entrypoint], command].concat(), true, terminal)
+            SessionRequest::Run { command, entrypoint, env, terminal } => {
+                let overrides = serde_json::json!({"entrypoint": entrypoint, "env": env}).to_string();
+                ("run", [vec![overrides], command].concat(), true, terminal)
             }
             SessionRequest::Pack { path } => ("pack", vec![path], false, None),
             SessionRequest::Unpack { path } => ("unpack", vec![path], true, None),

@@ -103,17 +103,21 @@ fn join_cgroup(group: &Path) -> Result<(), ExecError> {
 pub enum Task {
     /// Runs a program with these arguments.
     Command(PathBuf, Vec<OsString>),
-    /// Runs a new container like the replica's own.
-    OneOff {
-        /// The program to run instead of the entry point; empty for none.
-        entrypoint: Option<String>,
-        /// The arguments of the entry point.
-        arguments: Vec<OsString>,
-    },
+    /// Runs a new container like the replica's own, with these arguments of the entry point.
+    OneOff(Overrides, Vec<OsString>),
     /// Writes an archive of a file or directory to stdout.
     Pack(PathBuf),
     /// Unpacks the archive on stdin at a path.
     Unpack(PathBuf),
+}
+
+/// The settings in which a one-off container differs from its replica. The shim takes them as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+pub struct Overrides {
+    /// The program to run instead of the entry point; empty for none.
+    pub entrypoint: Option<String>,
+    /// Further variables.
+    pub env: BTreeMap<String, String>,
 }
 
 impl Task {
@@ -133,7 +137,7 @@ pub(crate) fn run_task(spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32
             let source = Command::new(program).args(arguments).env_clear().envs(variables()).exec();
             fail(&ExecError::Execute { name: String::new(), file: program.clone(), source, user: spec.user_suffix() })
         }
-        Task::OneOff { .. } => fail(&std::io::Error::other(Task::NO_CONTAINER)),
+        Task::OneOff(..) => fail(&std::io::Error::other(Task::NO_CONTAINER)),
         Task::Pack(path) => pack(path),
         Task::Unpack(path) => unpack(path),
     }

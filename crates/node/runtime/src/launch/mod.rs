@@ -15,11 +15,11 @@ mod too_long;
 
 pub(crate) use copy::{pack, unpack};
 pub use environment_file::render_env_file;
+pub use exec::{Overrides, Task, read_spec};
 pub(crate) use exec::{
     SecretValues, die_with_parent, enter_replica, exec_program, join_cgroups, join_monitor_cgroups, run_task,
     take_secret_variables, variables,
 };
-pub use exec::{Task, read_spec};
 pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;

@@ -9,7 +9,7 @@
 //! MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a command outside any replica, such as a log sink (`bounded`).
 //!
 //! `shim session DIRECTORY AGENT WORDS…` supervises a user's `exec` or `cp` (`session`). `WORDS…` invoke `shim command`, `shim terminal`,
-//! which first acquires a controlling terminal, `shim run DIRECTORY [=ENTRYPOINT] ARGUMENTS…` for a one-off container, or
+//! which first acquires a controlling terminal, `shim run DIRECTORY OVERRIDES ARGUMENTS…` for a one-off container, or
 //! `shim pack` and `shim unpack` (`copy`).
 //!
 //! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
@@ -58,11 +58,9 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
             Ok(()) => task(Task::Command(PathBuf::from(&args[2]), args[3..].to_vec())),
             Err(status) => status,
         },
-        [Some("run"), _, Some(entrypoint), ..] => {
-            let one_off = Task::OneOff {
-                entrypoint: entrypoint.strip_prefix('=').map(str::to_owned),
-                arguments: args[3..].to_vec(),
-            };
+        [Some("run"), _, Some(overrides), ..] => {
+            let Ok(overrides) = serde_json::from_str(overrides) else { return EXIT_INTERNAL_ERROR };
+            let one_off = Task::OneOff(overrides, args[3..].to_vec());
             let taken = if std::io::stdin().is_terminal() { session::take_terminal() } else { Ok(()) };
             taken.map_or_else(|status| status, |()| task(one_off))
         }

@@ -41,9 +41,17 @@ pub(crate) struct RunArgs {
     /// Run this program instead of the entry point
     #[arg(long, value_name = "PROGRAM")]
     entrypoint: Option<String>,
+    /// Set a variable for this command; may be repeated
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
+    env: Vec<(String, String)>,
     /// The command and its arguments
     #[arg(value_name = "COMMAND", required_unless_present = "entrypoint", last = true)]
     command: Vec<String>,
+}
+
+fn variable(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RunArgs) -> Result<u8, CommandError> {
@@ -66,6 +74,7 @@ pub(crate) async fn execute(client: &Client, arguments: &RunArgs, hang_up: impl 
         let request = SessionRequest::Run {
             command: arguments.command.clone(),
             entrypoint: arguments.entrypoint.clone(),
+            env: arguments.env.iter().cloned().collect(),
             terminal: has_terminal.then(terminal::describe),
         };
         run_session(client, &replica, &request, (has_terminal, true)).await

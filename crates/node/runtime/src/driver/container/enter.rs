@@ -43,8 +43,8 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
                 arguments.iter().map(|word| word.to_str().map_or(word.clone(), |word| record.fill_in(word).into()));
             Err(podman("exec").arg(&container.main.name).arg(program).args(arguments).exec()).context("start Podman")
         }
-        Task::OneOff { entrypoint, arguments } => {
-            one_off::run(podman("run"), container, dirs, (entrypoint.as_deref(), arguments)).map(|never| match never {})
+        Task::OneOff(overrides, arguments) => {
+            one_off::run(podman("run"), container, dirs, overrides, arguments).map(|never| match never {})
         }
         // The image needs no `tar` for these.
         Task::Pack(path) => join_file_system(dirs).map(|()| pack(path)),

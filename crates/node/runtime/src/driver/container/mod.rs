@@ -115,7 +115,7 @@ impl Driver for ContainerDriver {
 
     fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         // Podman parses the container's /etc/passwd, which can have any size.
-        if matches!(task, Task::Command(..) | Task::OneOff { .. })
+        if matches!(task, Task::Command(..) | Task::OneOff(..))
             && let Err(error) = join_monitor_cgroups(spec)
         {
             return fail(&error);

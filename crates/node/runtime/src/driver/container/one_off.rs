@@ -19,7 +19,7 @@ use super::environment::fill_in_secrets;
 use super::spec::{ContainerRun, ContainerSpec};
 use crate::context::Context as _;
 use crate::data::ReplicaDir;
-use crate::launch::Task;
+use crate::launch::{Overrides, Task};
 
 /// The settings of a one-off container. Its `image` has no arguments.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,11 +65,12 @@ pub(super) fn run(
     mut podman: Command,
     settings: &ContainerSpec,
     dirs: &ReplicaDir,
-    (entrypoint, arguments): (Option<&str>, &[OsString]),
+    overrides: &Overrides,
+    arguments: &[OsString],
 ) -> io::Result<Infallible> {
     let one_off = settings.one_off.as_ref().ok_or_else(|| io::Error::other(Task::NO_CONTAINER))?;
     let record = RunRecord::read(settings)?;
-    let mut words: Vec<String> = match entrypoint {
+    let mut words: Vec<String> = match overrides.entrypoint.as_deref() {
         Some("") => Vec::new(),
         Some(program) => vec![program.to_owned()],
         None => one_off.entrypoint.iter().map(|word| record.fill_in(word)).collect(),
@@ -78,6 +79,7 @@ pub(super) fn run(
     let (program, arguments) = words.split_first().ok_or_else(|| io::Error::other("no command given"))?;
     fs::write(dirs.root().join(ONE_OFF_MARKER_FILE), &settings.first().name)?;
     podman.args(&record.options).arg(format!("--entrypoint={}", serde_json::json!([program])));
+    podman.args(overrides.env.iter().map(|(name, value)| format!("--env={name}={value}")));
     podman.args(["--log-driver=none", &format!("--name={}-{}", one_off.run.name, std::process::id())]);
     Err(podman.args(&one_off.run.image).args(arguments).exec()).context("start Podman")
 }

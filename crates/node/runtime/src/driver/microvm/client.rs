@@ -26,7 +26,7 @@ pub(super) fn run_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
             let arguments = arguments.iter().map(|word| word.to_string_lossy().into_owned());
             GuestTask::Command([text(program)].into_iter().chain(arguments).collect())
         }
-        Task::OneOff { .. } => return Err(io::Error::other(Task::NO_CONTAINER)),
+        Task::OneOff(..) => return Err(io::Error::other(Task::NO_CONTAINER)),
         Task::Pack(path) => GuestTask::Pack(text(path)),
         Task::Unpack(path) => GuestTask::Unpack(text(path)),
     };
