@@ -1,17 +1,25 @@
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use console::Term;
 use icefield_api::operations::{GetCaller, ImportSecrets};
 use icefield_api::{SecretImport, SecretImportResponse, SecretRequest, SecretValue};
 use icefield_client::Client;
 use icefield_command::CommandError;
+use icefield_command::rollout::RolloutScope;
 use icefield_compose::compose::{MAX_FILE_SIZE, parse_env_file};
 use icefield_spec::{Name, SecretName, ServiceName};
 
 use crate::args::{ClusterArgs, JsonArgs};
+use crate::commands::apply::follow;
+use crate::render::LiveText;
 use crate::{connect, output, render};
+
+/// The time that `import` waits for the services that get new values.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Sets, imports or lists passwords and other secrets
 ///
@@ -86,7 +94,7 @@ impl SecretArgs {
 /// Runs the command with the permissions of `client`.
 pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u8, CommandError> {
     match &arguments.command {
-        SecretCommand::Import { file, namespace } => import(client, file, namespace.clone()).await?,
+        SecretCommand::Import { file, namespace } => return import(client, file, namespace.clone()).await,
         SecretCommand::Set { name, namespace, file } => {
             let value = value(file.as_ref())?;
             let namespace = resolve_namespace(client, namespace.clone()).await?;
@@ -121,7 +129,7 @@ pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u
     Ok(0)
 }
 
-async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result<(), CommandError> {
+async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result<u8, CommandError> {
     let unreadable =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot read {}", file.display()), error);
     let input: Box<dyn Read> = match file == Path::new("-") {
@@ -149,7 +157,15 @@ async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result
     for name in changed.iter().filter(|name| !name.is_variable()) {
         output::line(&format!("{name} is not named like a variable, so only services that name it get it"))?;
     }
-    hint_at_namespace(request.namespace.as_ref(), &services)
+    hint_at_namespace(request.namespace.as_ref(), &services)?;
+    if services.is_empty() {
+        return Ok(0);
+    }
+    let Some(revision) = client.status(None, connect::NO_WAIT).await?.revision else { return Ok(0) };
+    let scope = RolloutScope { only: &services, ..RolloutScope::default() };
+    follow(client, &revision, scope, ROLLOUT_TIMEOUT, &mut LiveText::new(Term::stdout()))
+        .await
+        .map_err(|error| error.hint("the new values are stored; correct them, or use `icefield secret remove`"))
 }
 
 /// Returns a clause that lists `names`; nothing if there are none.

@@ -76,5 +76,9 @@ pub(super) fn options(
 pub(super) fn redact(line: String, known: &BuildSecrets) -> String {
     const MIN_LENGTH: usize = 6;
     let values = known.values().filter_map(|(_, value)| value.text()).flat_map(str::lines);
-    values.filter(|value| value.len() >= MIN_LENGTH).fold(line, |line, value| line.replace(value, "***"))
+    values.filter(|value| value.len() >= MIN_LENGTH).fold(line, |line, value| {
+        // Programs print strings with escapes.
+        let escaped = value.replace('\\', r"\\");
+        line.replace(&escaped.replace('"', "\\\""), "***").replace(&escaped, "***").replace(value, "***")
+    })
 }

@@ -24,15 +24,17 @@ pub(super) struct Interpolator {
     /// The required variables that had no value, each with the file's message.
     missing: BTreeSet<String>,
     pub(super) secrets: SecretScope,
+    /// True if an environment file must not refer to a variable that is not set.
+    is_strict: bool,
 }
 
 /// Parses an environment file as Compose does. `file` is its name in errors, which show no values.
 ///
 /// # Errors
-/// A line is malformed, or a required variable in it is missing.
+/// A line is malformed, or refers to a variable that is not set. Compose would cut a password such as `pa$word` short.
 pub fn parse_env_file(file: &str, text: &str) -> Result<BTreeMap<String, String>, ComposeError> {
     let mut found = Variables::new();
-    Interpolator::default().env_file(file, text, &[], &mut found)?;
+    Interpolator { is_strict: true, ..Interpolator::default() }.env_file(file, text, &[], &mut found)?;
     Ok(found)
 }
 
@@ -183,6 +185,11 @@ impl Interpolator {
                         Err(ComposeError::Interpolation(_)) => return Err(malformed()),
                         value => value?,
                     };
+                    if self.is_strict && !self.unset.is_empty() {
+                        let reason =
+                            format!("a `$` in the value of {name} names no variable; put the value in single quotes");
+                        return Err(ComposeError::Syntax { file: file.to_owned(), reason });
+                    }
                     found.insert(name.to_owned(), value);
                 } else if let Some(value) = self.lookup(name, outer)? {
                     found.insert(name.to_owned(), value);
