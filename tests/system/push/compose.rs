@@ -96,6 +96,8 @@ services: {store: {image: site, init: true, command: sleep 1000, volumes: ['./st
             environment.ok(import(&["--into", name]));
             ["/db/file", "/state/file"].into_iter().for_each(read);
         }
+        anna.commit(&[("compose.yaml", &compose.replace("./state", "./other"))]);
+        anna.refused("app", "main", "orphans production volumes");
         cluster.stop();
     }
 
@@ -188,14 +190,15 @@ secrets: {token: {environment: API_TOKEN}, word: {file: word.txt}}
         assert_eq!(get(&url).as_deref(), Some("db://app:hidden-1@db red hidden-3 9 hidden-22-sample\n"));
 
         assert_has(&import("COLOUR=blue\nDB_PASSWORD=hidden-4"), &["updating app/web"]);
-        cluster
-            .until("it is redeployed", |_| get(&url).is_some_and(|page| page.starts_with("db://app:hidden-4@db blue")));
+        assert_has(&get(&url).unwrap(), &["db://app:hidden-4@db blue"]);
         for command in [&["status", "--json"][..], &["events"], &["secret", "list"], &["rollout", "history", "app/web"]]
         {
             shown += &environment.ok(command);
         }
         shown += &cluster.get("/v1/spec").unwrap();
         assert!(!shown.contains("hidden-"), "{shown}");
+        let cut = environment.run(["secret", "import", environment.write("dotenv", "A=pa$word").to_str().unwrap()]);
+        assert_has(&cut.stderr, &["value of A", "single quotes"]);
         assert_has(&anna.ssh(&[], "secret import /etc/passwd").stderr, &["come from stdin"]);
         cluster.stop();
     }
@@ -223,6 +226,9 @@ services:
         assert_eq!(run("touch /mine; wget -qO- cache").stdout, "one");
         assert_ne!(environment.run(["exec", "app/web", "--", "test", "-e", "/mine"]).code, Some(0));
         assert_eq!(anna.ssh(&[], "run app/web -- cat /data/index.html").stdout, "me\n");
+        assert_has(&anna.ssh(&[], "run -e WHO=you app/web -- env").stdout, &["WHO=you"]);
+        let large = std::fs::File::open(environment.write("large", &"x".repeat(8 << 20))).unwrap();
+        assert_eq!(anna.ssh_with_input(&[], "run app/web -- cat", large).stdout.len(), 8 << 20);
 
         environment.ok(["service", "scale", "app/web", "0"]);
         assert_eq!(run("cat /data/index.html; ! wget -q localhost").stdout, "me\n");

@@ -50,7 +50,12 @@ pub(super) fn volume_changes(before: &State, after: &State) -> Vec<PlannedChange
 /// Returns true if the spec of `state` gives `owner` a volume with this key on its node's disk.
 fn declares(state: &State, owner: &VolumeOwner, key: &Name) -> bool {
     let Some(spec) = state.spec.as_deref() else { return false };
+    if owner.shared {
+        return spec
+            .units()
+            .any(|(user, unit)| unit.shared_volumes().any(|name| VolumeOwner::shared(user, name) == *owner));
+    }
     let service = spec.services.get(&owner.service).map(|service| &service.unit);
     let unit = service.or_else(|| spec.jobs.get(&owner.service).map(|job| &job.unit));
-    !owner.shared && unit.into_iter().flat_map(Unit::own_volumes).any(|declared| declared == key)
+    unit.into_iter().flat_map(Unit::own_volumes).any(|declared| declared == key)
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]
 pub enum BackupRejection {
     #[error(
-        "{owner} has no volume with a backup policy; declare `volume(backup = True)`, or see `icefield backup list`"
+        "{owner} has no volume with a backup policy, or is an application and not one of its services; see `icefield backup list`"
     )]
     NoPolicy { owner: VolumeOwner },
     #[error("{owner} has no backups of these volumes; see `icefield backup list`")]
