@@ -128,7 +128,11 @@ services: {store: {image: site, init: true, command: sleep 1000, volumes: ['./st
     #[test]
     fn the_generated_config_serves_the_port_of_the_image_and_can_be_committed() {
         let (registry, environment) = start();
-        registry.push("library/debian", "trixie-slim", &TestImage::busybox());
+        registry.push(
+            "library/debian",
+            "trixie-slim",
+            &TestImage::busybox().file("/bin/bash", "#!/bin/sh\nexec sh \"$@\"", 0o755),
+        );
         let ports = serde_json::json!({"22/tcp": {}, "3000/tcp": {}});
         registry.push("library/forge", "latest", &TestImage::busybox().set("ExposedPorts", ports));
         let mut anna = Pusher::new(&environment, "anna");

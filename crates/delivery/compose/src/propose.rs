@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::compose::{
     ComposeConversion, ComposeError, ComposeOptions, FILE_NAMES, ProjectEntry, ProjectFiles, convert,
 };
-use crate::dockerfile::{GeneratedImage, generate};
+use crate::dockerfile::{GeneratedImage, generate, sqlite_warning};
 use crate::notes::{Notes, Severity};
 use crate::starlark::{block, quote};
 
@@ -116,10 +116,18 @@ pub fn propose(
     }
     let port = variables.remove("PORT").map(|port| port.parse::<u16>()).transpose();
     let port = port.map_err(|_| ProposeError::new("PORT must be a number from 1 to 65535"))?;
-    let mut services =
-        Services { destination, image: "dockerfile(\".\")", generated: &GeneratedImage::default(), port };
+    let mut services = Services {
+        destination,
+        image: "dockerfile(\".\")",
+        generated: &GeneratedImage::default(),
+        port,
+        is_python: false,
+    };
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
-        return application(found, services.service("web", None, ""), None, Vec::new());
+        let has_volume = files.read(found).is_some_and(|text| text.lines().any(|line| line.starts_with("VOLUME")));
+        let warning = sqlite_warning(files).filter(|_| !has_volume);
+        services.is_python = ["requirements.txt", "pyproject.toml", "Pipfile"].into_iter().any(has);
+        return application(found, services.service("web", None, ""), None, Vec::from_iter(warning));
     }
     let unreadable = || ProposeError::new("Procfile must be a text file of at most 1 MiB");
     let procfile = has("Procfile").then(|| files.read("Procfile").ok_or_else(unreadable)).transpose()?;
@@ -127,7 +135,8 @@ pub fn propose(
     if procfile.is_none() && flake.contains("nixosConfigurations") {
         return Ok(Proposal::Flake);
     }
-    if let Some(image) = generate(files, procfile.as_deref())? {
+    if let Some(mut image) = generate(files, procfile.as_deref())? {
+        image.warnings.extend(sqlite_warning(files).filter(|_| image.data.is_none() && !image.is_static));
         let mut text = String::new();
         if destination.push.is_some() {
             text = format!("DOCKERFILE = {}\n\n", block(&image.dockerfile));
@@ -153,8 +162,9 @@ pub fn propose(
         );
     }
     Err(ProposeError::new(
-        "cannot detect how to run this repository\nadd a Dockerfile: without one, only Node, Python, Go, static sites, Procfiles, flakes \
-         and Compose projects are recognised\nif the project is in a subdirectory, use `git push -o directory=PATH`",
+        "cannot detect how to run this repository\nadd a Dockerfile; for Node, Python or Go, a Procfile with the line `web: COMMAND` will \
+         do\nif the project is in a subdirectory, use `git push -o directory=PATH`\nif its Compose file has another name, add \
+         a compose.yaml with the line `include: [NAME]`",
     ))
 }
 
@@ -211,7 +221,9 @@ fn compose(
         })
     })?;
     if conversion.root != options.directory {
-        return Err(ProposeError::new("the Compose project uses files outside the repository"));
+        return Err(ProposeError::new(
+            "the Compose project uses files outside the repository: a build context or a mount has too many `..`",
+        ));
     }
     if conversion.notes.is_blocking() {
         let notes = conversion.notes.section(Severity::Blocking);
@@ -275,6 +287,8 @@ struct Services<'a> {
     generated: &'a GeneratedImage,
     /// The port of `web`; `None` for the one that the image exposes.
     port: Option<u16>,
+    /// True for Python with a Dockerfile of its own. gunicorn and uvicorn must be told to believe the gateway that a request used HTTPS.
+    is_python: bool,
 }
 
 impl Services<'_> {
@@ -302,7 +316,9 @@ impl Services<'_> {
             options.push(format!("mounts = {{{}: \"data\"}}", quote(directory)));
             arguments += &format!("\n    volumes = {{\"data\": volume(shared = {})}},", self.name("data"));
         }
-        let command = command.map(|command| format!("[\"sh\", \"-c\", {}]", quote(&command.replace('$', "$$"))));
+        // Debian's sh would stay the parent of the command, and die of the stop signal that is meant for it.
+        let shell = if self.generated.dockerfile.is_empty() { "sh" } else { "bash" };
+        let command = command.map(|command| format!("[\"{shell}\", \"-c\", {}]", quote(&command.replace('$', "$$"))));
         let container: Vec<String> = [self.image.to_owned()].into_iter().chain(command).chain(options).collect();
         format!("    run = container({}),\n    {arguments}", container.join(", "))
     }
@@ -319,7 +335,9 @@ impl Services<'_> {
             rest =
                 format!("\n    ports = {{\"http\": {}}}, health = tcp(\"http\"),", self.port.unwrap_or(DEFAULT_PORT));
             if !self.generated.is_static {
-                rest += "\n    # The program must listen on 0.0.0.0:$PORT.\n    env = {\"PORT\": \"$PORT_HTTP\"},";
+                let more = if self.is_python { ", \"FORWARDED_ALLOW_IPS\": \"*\"" } else { "" };
+                rest += "\n    # The program must listen on 0.0.0.0:$PORT.";
+                rest += &format!("\n    env = {{\"PORT\": \"$PORT_HTTP\"{more}}},");
             }
             rest += exposure.routes();
         }
@@ -339,7 +357,8 @@ impl Services<'_> {
         let release = self.name("release");
         let after = if has_release { format!(" after = [job({release})],") } else { String::new() };
         let declare = |(name, command): &(Name, String)| match name.as_str() {
-            "release" => format!("job({release},\n{}\n)\n", self.workload(Some(command), Vec::new())),
+            // A migration that has failed halfway may not be safe to repeat.
+            "release" => format!("job({release},\n{} retries = 0,\n)\n", self.workload(Some(command), Vec::new())),
             name => self.service(name, Some(command), &after),
         };
         Ok(processes.iter().map(declare).collect::<Vec<_>>().join("\n"))

@@ -77,6 +77,9 @@ func main() {
             "ssh -p 7722 git@git.apps.test run shop/web -- \
              env DJANGO_SUPERUSER_PASSWORD=sesame python manage.py createsuperuser --noinput --username alice --email a@apps.test",
         );
+        hosting.run(
+            "echo DJANGO_SETTINGS_MODULE=shop.settings | ssh -p 7722 git@git.apps.test secret import --namespace shop",
+        );
         // The files that `init` writes deploy the same application, with its data.
         hosting.run("cd shop; icefield init; grep collectstatic Dockerfile");
         assert!(hosting.push("shop").contains("found icefield.star"));

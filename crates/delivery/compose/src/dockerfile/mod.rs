@@ -61,6 +61,28 @@ pub(crate) fn generate(
     Ok(Some(GeneratedImage { found: "Procfile", dockerfile, port: 8080, ..GeneratedImage::default() }))
 }
 
+/// Returns a warning if the project seems to use SQLite. It is for an image without a volume.
+pub(crate) fn sqlite_warning(files: &dyn ProjectFiles) -> Option<String> {
+    const FILES: [&str; 9] = [
+        "Dockerfile",
+        "Gemfile",
+        "app.py",
+        "app/__init__.py",
+        "config.py",
+        "go.mod",
+        "main.py",
+        "package.json",
+        "prisma/schema.prisma",
+    ];
+    let project = Project { files, procfile: None };
+    let django = python::django_settings(&project).map(|(_, settings)| settings);
+    FILES.map(|file| project.text(file)).into_iter().chain(django).any(|text| text.contains("sqlite")).then(|| {
+        "the project mentions SQLite, but every restart discards the files outside volumes. Keep the database in a directory such as \
+         /data, and add the line `VOLUME /data` to the Dockerfile, which `icefield init` writes if there is none"
+            .to_owned()
+    })
+}
+
 struct Project<'a> {
     files: &'a dyn ProjectFiles,
     procfile: Option<&'a str>,

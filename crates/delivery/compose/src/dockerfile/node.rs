@@ -27,6 +27,9 @@ const DEVELOPMENT_SERVERS: [&str; 13] = [
     "webpack-dev-server",
 ];
 
+/// SvelteKit's default adapter. It builds a server for Node only if it believes to be on Cloud Run.
+const AUTO_ADAPTER: &str = "@sveltejs/adapter-auto";
+
 /// Packages with which a build makes a server, each with its script. Their templates have no `start`.
 const BUILT_SERVERS: [(&str, &str); 3] = [
     ("nuxt", ".output/server/index.mjs"),
@@ -62,8 +65,13 @@ pub(super) fn generate(project: &Project<'_>) -> Result<Option<GeneratedImage>, 
         dockerfile = format!("FROM node:{tag} AS dependencies\n{}\n", package.install());
         copy = "COPY --from=dependencies /app .\n";
     }
+    // Unlike Debian's sh, bash replaces itself with the script's command, which thus gets the stop signal.
+    let mut variables = "NODE_ENV=production HOST=0.0.0.0 npm_config_script_shell=bash".to_owned();
+    if package.uses(AUTO_ADAPTER) {
+        variables += " GCP_BUILDPACKS=true";
+    }
     dockerfile += &format!(
-        "FROM node:{tag}-slim\n{}{}WORKDIR /app\nENV NODE_ENV=production HOST=0.0.0.0\n{copy}COPY . .\n{}{}",
+        "FROM node:{tag}-slim\n{}{}WORKDIR /app\nENV {variables}\n{copy}COPY . .\n{}{}",
         install_packages(if package.uses("@prisma/client") { &["openssl"] } else { &[] }),
         package.manager.setup,
         package.build(),
@@ -178,7 +186,9 @@ impl<'a> Package<'a> {
             let is_export = configs.iter().any(|text| text.replace([' ', '"', '\''], "").contains("\noutput:export"));
             return (!is_export).then(|| format!("{} run {script}", self.manager.name));
         }
-        BUILT_SERVERS.into_iter().find(|(package, _)| self.uses(package)).map(|(_, script)| format!("node {script}"))
+        let is_automatic = self.uses(AUTO_ADAPTER) && !self.uses("@sveltejs/adapter-static");
+        let found = BUILT_SERVERS.into_iter().find(|(package, _)| self.uses(package));
+        found.or(is_automatic.then_some((AUTO_ADAPTER, "build"))).map(|(_, script)| format!("node {script}"))
     }
 
     fn tag(&self) -> Result<String, ProposeError> {

@@ -1,4 +1,4 @@
-//! Python: Django, Flask, FastAPI and plain scripts.
+//! Python: Django, Flask, FastAPI, Streamlit and plain scripts.
 
 use super::{GeneratedImage, Project, build_step, install_packages, node, serve, version, write_file};
 use crate::propose::ProposeError;
@@ -7,8 +7,17 @@ const PORT: u16 = 8000;
 /// The release lines, the preferred one first.
 const VERSIONS: [&str; 8] = ["3.13", "3.12", "3.11", "3.10", "3.14", "3.15", "3.9", "3.8"];
 const MANIFESTS: [&str; 3] = ["requirements.txt", "pyproject.toml", "Pipfile"];
-const ENTRY_POINTS: [&str; 8] =
-    ["app.py", "main.py", "server.py", "wsgi.py", "app/main.py", "app/__init__.py", "src/main.py", "src/app.py"];
+const ENTRY_POINTS: [&str; 9] = [
+    "app.py",
+    "main.py",
+    "server.py",
+    "streamlit_app.py",
+    "wsgi.py",
+    "app/main.py",
+    "app/__init__.py",
+    "src/main.py",
+    "src/app.py",
+];
 /// Packages that load a library which the slim image lacks, each with its Debian package.
 const LIBRARIES: [(&str, &str); 3] = [("psycopg", "libpq5"), ("psycopg2", "libpq5"), ("mysqlclient", "libmariadb3")];
 const DATA: &str = "/data";
@@ -125,18 +134,27 @@ fn is_identifier(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
 }
 
-/// Adapts a Django project by a settings module that extends its own.
-fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
+/// Returns the name and the text of a Django project's settings module.
+pub(super) fn django_settings(project: &Project<'_>) -> Option<(String, String)> {
     let manage = project.text("manage.py");
     let mut strings = manage.split(['"', '\'']).skip_while(|text| *text != "DJANGO_SETTINGS_MODULE");
     let module = strings.nth(2).filter(|module| module.split('.').all(is_identifier))?;
     let path = module.replace('.', "/");
     let settings = [".py", "/__init__.py", "/base.py"].map(|end| project.text(&format!("{path}{end}"))).concat()
         + &path.rsplit_once('/').map(|(package, _)| project.text(&format!("{package}/base.py"))).unwrap_or_default();
+    Some((module.to_owned(), settings))
+}
+
+/// Adapts a Django project by a settings module that extends its own.
+fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
+    /// Runs a command with our module. A `.env` often names another, which ours then extends.
+    const WRAPPER: &str = "[ \"$DJANGO_SETTINGS_MODULE\" = icefield_settings ] || export BASE_SETTINGS=$DJANGO_SETTINGS_MODULE\n\
+        DJANGO_SETTINGS_MODULE=icefield_settings exec \"$@\"";
+    let (module, settings) = django_settings(project)?;
     let mut application = Application::default();
-    let mut extended = format!(
-        "from {module} import *\nALLOWED_HOSTS = [\"*\"]  # The gateway checks the host.\n\
-         SECURE_PROXY_SSL_HEADER = (\"HTTP_X_FORWARDED_PROTO\", \"https\")\n"
+    let mut extended = String::from(
+        "import os\nexec(\"from %s import *\" % os.environ[\"BASE_SETTINGS\"])\nALLOWED_HOSTS = [\"*\"]  # The gateway checks the host.\n\
+         SECURE_PROXY_SSL_HEADER = (\"HTTP_X_FORWARDED_PROTO\", \"https\")\n",
     );
     let mut last_steps = String::new();
     // `startproject` writes no list of dependencies, but names its version.
@@ -148,9 +166,9 @@ fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
             version.map(|one| format!("~={}", one.trim_end_matches('.'))).unwrap_or_default()
         ));
     }
-    if settings.contains("sqlite3") {
+    if settings.contains("sqlite") {
         extended += &format!(
-            "if \"sqlite3\" in DATABASES[\"default\"][\"ENGINE\"]: DATABASES[\"default\"][\"NAME\"] = \"{DATA}/db.sqlite3\"\n"
+            "if \"sqlite3\" in DATABASES[\"default\"].get(\"ENGINE\", \"\"): DATABASES[\"default\"][\"NAME\"] = \"{DATA}/db.sqlite3\"\n"
         );
         last_steps += &format!("RUN mkdir {DATA} && if [ -f db.sqlite3 ]; then mv db.sqlite3 {DATA}; fi\n");
         application.image.data = Some(DATA);
@@ -161,11 +179,14 @@ fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
             extended += "MIDDLEWARE = [\"whitenoise.middleware.WhiteNoiseMiddleware\", *MIDDLEWARE]\n";
             application.packages.push("whitenoise".to_owned());
         }
-        last_steps += &build_step("python manage.py collectstatic --noinput");
+        last_steps += &build_step("sh /with-settings python manage.py collectstatic --noinput");
     }
     last_steps.extend(application.image.data.map(|directory| format!("VOLUME {directory}\n")));
-    application.steps =
-        write_file("icefield_settings.py", &extended) + "ENV DJANGO_SETTINGS_MODULE=icefield_settings\n" + &last_steps;
+    application.steps = format!(
+        "{}{}ENV DJANGO_SETTINGS_MODULE=icefield_settings BASE_SETTINGS={module}\nENTRYPOINT [\"sh\", \"/with-settings\"]\n{last_steps}",
+        write_file("icefield_settings.py", &extended),
+        write_file("/with-settings", WRAPPER)
+    );
     let package = module.split('.').next()?;
     let wsgi = match project.has(&format!("{package}/wsgi.py")) {
         true => format!("{package}.wsgi"),
@@ -183,7 +204,7 @@ fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
     Some(application)
 }
 
-/// Finds a Flask or FastAPI application, or else a script.
+/// Finds a Flask, FastAPI or Streamlit application, or else a script.
 fn script(project: &Project<'_>) -> Option<Application> {
     let application = |found, packages: &[&str], command: String| Application {
         packages: packages.iter().map(ToString::to_string).collect(),
@@ -204,6 +225,10 @@ fn script(project: &Project<'_>) -> Option<Application> {
                     .then(|| line.starts_with(name).then_some(name))
             })
         };
+        if text.lines().any(|line| line.starts_with("import streamlit")) {
+            let command = format!("streamlit run --server.headless true --server.port $PORT {file}");
+            return Some(application(file, &["streamlit"], command));
+        }
         if let Some(name) = variable("FastAPI") {
             let target = name.map_or(format!("--factory {module}:create_app"), |name| format!("{module}:{name}"));
             let command = format!("uvicorn --host 0.0.0.0 --port $PORT {target}");

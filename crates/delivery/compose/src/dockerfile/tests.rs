@@ -34,7 +34,7 @@ const FLASK: (&str, &str) = ("app.py", "site: Flask = flask.Flask (__name__)");
 #[test]
 fn lock_files_version_files_and_frameworks_are_honoured() {
     type Files = &'static [(&'static str, &'static str)];
-    let cases: [(Files, &[&str]); 14] = [
+    let cases: [(Files, &[&str]); 16] = [
         (&[SERVER], &["FROM node:22 AS", "COPY package*.json", "npm install", "exec npm run start"]),
         (&[SERVER, ("package-lock.json", ""), (".nvmrc", "v20.11.1\n")], &["node:20.11.1-slim", "npm ci"]),
         (&[SERVER, ("pnpm-lock.yaml", "lockfileVersion: '6.0'")], &["pnpm@8", "--frozen-lockfile"]),
@@ -52,6 +52,14 @@ fn lock_files_version_files_and_frameworks_are_honoured() {
         (
             &[("app/main.py", "def create_app():\n  api=FastAPI()")],
             &["install fastapi uvicorn", "--factory app.main:create_app"],
+        ),
+        (&[("streamlit_app.py", "import streamlit as st")], &["install streamlit", "exec streamlit run"]),
+        (
+            &[(
+                "package.json",
+                r#"{"scripts": {"build": "vite build"}, "devDependencies": {"@sveltejs/adapter-auto": "7"}}"#,
+            )],
+            &["GCP_BUILDPACKS", "exec node build"],
         ),
         (&[("Procfile", "web: python a.py"), ("runtime.txt", "python-3.12.4")], &["FROM python:3.12.4-slim"]),
         (&[("go.mod", "go 1.24.1\n"), ("cmd/web/main.go", "")], &["golang:1.24 ", "./cmd/web/"]),
@@ -72,4 +80,12 @@ fn a_new_django_project_gets_its_dependencies_static_files_and_a_place_for_its_d
         ("shop/settings.py", "using Django 5.2.7.\n'django.contrib.staticfiles', 'django.db.backends.sqlite3'"),
         ("shop/wsgi.py", ""),
     ]));
+}
+
+#[test]
+fn sqlite_is_noticed_in_the_settings_of_django() {
+    let manage = ("manage.py", "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings.dev')");
+    let warning = |engine| sqlite_warning(&Files([manage, ("shop/settings/base.py", engine)].into()));
+    assert!(warning("django.db.backends.sqlite3").is_some_and(|text| text.contains("VOLUME /data")));
+    assert_eq!(warning("django.db.backends.postgresql"), None);
 }
