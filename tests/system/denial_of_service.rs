@@ -138,12 +138,12 @@ fn specs_that_would_exhaust_memory() {
         let text = serde_json::to_string(text).unwrap();
         unit(&format!(r#","files":{{"f":{{"mode":"0644","content":{{"kind":"template","template":{text}}}}}}}"#))
     };
-    let set = "{% set x = ('ΐ' * 12000000) | upper %}";
+    let set = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";
     let tolerate =
         |entries: usize| format!(r#"{},"rules":{{"tolerate":["a"{}]}}"#, unit(""), r#","a""#.repeat(entries));
     for (service, status, expected) in [
         (unit(""), 200, "changes"),
-        (template(set), 422, "more than 64 MiB of memory"),
+        (template(set), 422, "more than 1000000 steps"),
         (template(&format!("{{{{ 1{} }}}}", "+1".repeat(400_000))), 422, "more than 2000 tokens"),
         (tolerate(14_000_000), 413, "the limit is 768 MiB"),
         (tolerate(7_000_000), 422, "7000001 entries; the limit is 1000"),
