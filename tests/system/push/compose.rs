@@ -97,7 +97,7 @@ services: {store: {image: site, init: true, command: sleep 1000, volumes: ['./st
             ["/db/file", "/state/file"].into_iter().for_each(read);
         }
         anna.commit(&[("compose.yaml", &compose.replace("./state", "./other"))]);
-        anna.refused("app", "main", "orphans production volumes");
+        anna.refused("app", "main", "orphans production volumes (shared:app/bind-state)");
         cluster.stop();
     }
 

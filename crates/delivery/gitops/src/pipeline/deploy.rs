@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_api::operations::GetReleases;
-use icefield_api::{ApplyRequest, ChangeAction, ChangedObject, CommitId, Stack};
+use icefield_api::{ApplyRequest, ChangeAction, ChangedObject, CommitId, PlannedChange, Stack};
 use icefield_build::packages::send_from;
 use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
@@ -171,12 +171,14 @@ impl Pipeline<'_> {
         if let Some(warning) = restart_warning(&request.spec) {
             (self.notify)(&format!("! {warning}"));
         }
-        let leaves_data = plan
-            .changes
-            .iter()
-            .any(|change| change.kind == ChangedObject::Volume && change.action == ChangeAction::Orphan);
+        let is_orphan =
+            |change: &&PlannedChange| change.kind == ChangedObject::Volume && change.action == ChangeAction::Orphan;
+        let orphans: Vec<String> =
+            plan.changes.iter().filter(is_orphan).map(|change| change.name.to_string()).collect();
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
-        let danger = if options.confirm { None } else { confirmation_reason(name, ends, leaves_data) };
+        let danger = if options.confirm { None } else { confirmation_reason(name, ends, !orphans.is_empty()) };
+        let danger =
+            danger.map(|danger| if ends { danger.to_owned() } else { format!("{danger} ({})", orphans.join(", ")) });
         match (danger, options.dry_run) {
             (Some(danger), false) => {
                 Err(CommandError::new(format!("this push {danger}; use `git push -o confirm` to proceed")))
