@@ -37,7 +37,12 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<ImagePushes, Failu
         let copy = format!("mkdir -p app; tar -xC app; sed -i 's|^FROM |&{registry}/library/|' app/Dockerfile");
         hosting.run(&format!("git -C app archive HEAD | ssh {} \"{copy}\"", hosting.vps.address()));
         let start = Instant::now();
-        hosting.vps.shell().try_run("podman build --layers --isolation chroot --tls-verify=false app")?;
+        // The machine is a container, which may not raise its limits to Podman's defaults.
+        let limits = "--ulimit nofile=4096:4096 --ulimit nproc=4096:4096";
+        hosting
+            .vps
+            .shell()
+            .try_run(&format!("podman build --layers --isolation chroot --tls-verify=false {limits} app"))?;
         times.push([push, start.elapsed()]);
     }
     // The first round fills the caches.
