@@ -20,7 +20,9 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
-        body = (Path("release").read_text() if self.path == "/release" else visit()).encode()
+        # The request by which a push checks the URL is no visit.
+        is_visit = self.path != "/release" and "curl" in self.headers.get("User-Agent", "")
+        body = (visit() if is_visit else Path("release").read_text()).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

@@ -36,7 +36,7 @@ mod platforms {
                 [("vps", VPS), ("laptop", "203.0.113.2"), ("bob", BOB)].map(|(name, address)| {
                     let system = if address == VPS { System::Debian13 } else { System::Workstation };
                     let machine = Machine::with_system(&network, name, system);
-                    machine.shell().run(&format!("ip address flush dev eth0; ip address add {address}/24 dev eth0"));
+                    machine.shell().run(&format!("ip address flush dev eth0; ip address add {address}/29 dev eth0"));
                     machine
                 });
             let pebble = Pebble::start_in(bob.network_namespace(), BOB.parse().unwrap(), VPS.parse().unwrap());
