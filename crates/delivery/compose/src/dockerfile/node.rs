@@ -27,7 +27,7 @@ const DEVELOPMENT_SERVERS: [&str; 13] = [
     "webpack-dev-server",
 ];
 
-/// SvelteKit's default adapter. It builds a server for Node only if it believes to be on Cloud Run.
+/// SvelteKit's default adapter. It builds a server for Node only if `GCP_BUILDPACKS` is set, as on Cloud Run.
 const AUTO_ADAPTER: &str = "@sveltejs/adapter-auto";
 
 /// Packages with which a build makes a server, each with its script. Their templates have no `start`.
