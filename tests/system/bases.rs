@@ -188,7 +188,7 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let v3 = short(&fleet.system("v3"));
     assert!(text.contains(&format!("~ system  {v2} → {v3}")), "{text}");
     assert!(text.contains("~ package kernel 1 → other") || text.contains("+ package kernel"), "{text}");
-    let wrong = environment.run(["node", "diff", "n3", "1", "4711"]);
+    let wrong = environment.run(["node", "diff", "n3", &of(2), "4711"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("generation 4711 not found"), "{wrong:#?}");
     let text = environment.ok(["rollout", "history", "base/std"]);
     assert!(text.contains("rolled back") && text.contains(&short(&fleet.system("v4"))), "{text}");
