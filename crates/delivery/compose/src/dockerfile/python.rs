@@ -147,9 +147,10 @@ pub(super) fn django_settings(project: &Project<'_>) -> Option<(String, String)>
 
 /// Adapts a Django project by a settings module that extends its own.
 fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
-    /// Runs a command with our module. A `.env` often names another, which ours then extends.
-    const WRAPPER: &str = "[ \"$DJANGO_SETTINGS_MODULE\" = icefield_settings ] || export BASE_SETTINGS=$DJANGO_SETTINGS_MODULE\n\
-        DJANGO_SETTINGS_MODULE=icefield_settings exec \"$@\"";
+    /// A `.env` often names another module, which ours then extends. Python runs this `.pth` line at each start, so unlike an entry point
+    /// it also applies to `icefield exec`.
+    const HOOK: &str = "import os; module = os.environ.get(\"DJANGO_SETTINGS_MODULE\", \"icefield_settings\"); \
+        module == \"icefield_settings\" or os.environ.update(BASE_SETTINGS=module, DJANGO_SETTINGS_MODULE=\"icefield_settings\")";
     let (module, settings) = django_settings(project)?;
     let mut application = Application::default();
     let mut extended = String::from(
@@ -179,13 +180,13 @@ fn django(project: &Project<'_>, listed: &[String]) -> Option<Application> {
             extended += "MIDDLEWARE = [\"whitenoise.middleware.WhiteNoiseMiddleware\", *MIDDLEWARE]\n";
             application.packages.push("whitenoise".to_owned());
         }
-        last_steps += &build_step("sh /with-settings python manage.py collectstatic --noinput");
+        last_steps += &build_step("python manage.py collectstatic --noinput");
     }
     last_steps.extend(application.image.data.map(|directory| format!("VOLUME {directory}\n")));
     application.steps = format!(
-        "{}{}ENV DJANGO_SETTINGS_MODULE=icefield_settings BASE_SETTINGS={module}\nENTRYPOINT [\"sh\", \"/with-settings\"]\n{last_steps}",
+        "{}{}ENV DJANGO_SETTINGS_MODULE=icefield_settings BASE_SETTINGS={module}\n{last_steps}",
         write_file("icefield_settings.py", &extended),
-        write_file("/with-settings", WRAPPER)
+        write_file("$(echo /venv/lib/*/site-packages)/icefield.pth", HOOK)
     );
     let package = module.split('.').next()?;
     let wsgi = match project.has(&format!("{package}/wsgi.py")) {
