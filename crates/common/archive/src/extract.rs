@@ -1,11 +1,12 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Cursor, Read, Seek};
+use std::io::{self, Cursor, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use tar::{Archive, EntryType};
 
+use crate::decompress;
 use crate::entry::EntryReader;
 
 /// The offset of the magic bytes in a tar header, and their value.
@@ -72,22 +73,8 @@ fn join_within(top: &Path, path: &Path) -> Option<PathBuf> {
 }
 
 /// Opens a tar archive that may be compressed. Returns `None` if the file is none.
-fn open(mut file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
-    let mut start = Vec::new();
-    Read::by_ref(&mut file).take(6).read_to_end(&mut start)?;
-    file.rewind()?;
-    let file = BufReader::new(file);
-    let decompressed: Box<dyn Read> = match start[..] {
-        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-        [0xfd, b'7', b'z', b'X', b'Z', 0] => Box::new(liblzma::bufread::XzDecoder::new_multi_decoder(file)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file)?),
-        [b'P', b'K', 3, 4, ..] => {
-            let message = "ZIP archives are not supported; use a tar archive, or extract it and pass the directory";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
-        _ => Box::new(file),
-    };
-    let mut limited = LimitedReader::new(decompressed, limit);
+fn open(file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
+    let mut limited = LimitedReader::new(decompress(file)?, limit);
     let mut head = Vec::new();
     // A file that cannot be decompressed is not an archive, but may be an executable with the same first bytes.
     let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_magic(&head);
@@ -124,6 +111,8 @@ impl<R: Read> Read for LimitedReader<R> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Seek as _;
+
     use std::fs;
     use std::io::Write;
 

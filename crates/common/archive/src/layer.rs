@@ -1,13 +1,13 @@
 //! The layers of container images.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, Read, Write};
 
 use tar::{Archive, Builder, EntryType, Header};
 
 use crate::entry::{EntryReader, Item};
 use crate::extract::LimitedReader;
-use crate::records;
+use crate::{decompress, records};
 
 /// The maximum number of files in a layer.
 const MAX_FILES: usize = 2_000_000;
@@ -20,19 +20,14 @@ const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
 type RecordsByKey = BTreeMap<String, Vec<u8>>;
 
 /// Copies a layer without its devices and named pipes, which a container engine may open outside of the container. The layer may
-/// be compressed with gzip or Zstandard, and the copy is not.
+/// be compressed, and the copy is not.
 ///
 /// All headers are rewritten, so that a different tar parser cannot find smuggled files in the copy.
 ///
 /// # Errors
 /// The layer is corrupt, has more than `limit` bytes when it is decompressed, or has a sparse file or a path with `..`.
-pub fn clean_layer(mut from: impl BufRead, to: impl Write, limit: u64) -> io::Result<()> {
-    let decompressed: Box<dyn Read> = match from.fill_buf()? {
-        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(from)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(from)?),
-        _ => Box::new(from),
-    };
-    let mut archive = Archive::new(LimitedReader::new(decompressed, limit));
+pub fn clean_layer(from: impl Read, to: impl Write, limit: u64) -> io::Result<()> {
+    let mut archive = Archive::new(LimitedReader::new(decompress(from)?, limit));
     let mut entries = EntryReader::new(&mut archive)?;
     let mut copy = Builder::new(to);
     let mut records = RecordsByKey::new();

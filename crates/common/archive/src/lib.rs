@@ -8,6 +8,7 @@
 //!
 //! [`Mirror`] and [`MirrorSender`] make an exact copy incrementally, so that the writers must pause only for the last changes.
 
+mod decompress;
 mod entry;
 #[cfg(target_os = "linux")]
 mod exact;
@@ -20,6 +21,7 @@ mod pack;
 mod records;
 mod unpack;
 
+pub use decompress::decompress;
 #[cfg(target_os = "linux")]
 pub use exact::{
     ExactUnpackError, UnpackedExactly, pack_exactly, reflink_tree, unpack_directory_exactly, unpack_exactly,

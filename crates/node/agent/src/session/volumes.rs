@@ -1,7 +1,7 @@
 //! Exports and imports of a replica's volumes.
 
 use std::fs::{self, DirBuilder};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::{get, post};
 use futures_util::TryStreamExt as _;
 use icefield_api::SessionEnd;
-use icefield_archive::{ExactUnpackError, pack_exactly, unpack_directory_exactly, unpack_exactly};
+use icefield_archive::{ExactUnpackError, decompress, pack_exactly, unpack_directory_exactly, unpack_exactly};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_runtime::process::lock_holder;
@@ -177,15 +177,19 @@ async fn import(
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
     let (only, data) = (into.clone(), dirs.clone());
     let unpacked = spawn_blocking(move || {
-        let archive = SpaceLimitedReader::new(archive, &to);
+        let mut archive = SpaceLimitedReader::new(decompress(archive)?, &to);
         let unpacked = match only.map(|key| to.join(key.as_str())) {
-            Some(directory) => fs::create_dir(&directory).map(|()| unpack_directory_exactly(archive, &directory))?,
-            None => unpack_exactly(archive, &to, Some(&names)),
+            Some(directory) => {
+                fs::create_dir(&directory).map(|()| unpack_directory_exactly(&mut archive, &directory))?
+            }
+            None => unpack_exactly(&mut archive, &to, Some(&names)),
         };
         unpacked.map_err(|error| match error {
             ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => source.into(),
             error => TransferError::from(error),
         })?;
+        // The checksum of a compressed stream follows the archive's padding.
+        io::copy(&mut archive.take(1 << 20), &mut io::sink()).map_err(ExactUnpackError::Read)?;
         if fs::read_dir(&to)?.next().is_some() { arrange(&data, &to, &own) } else { Err(TransferError::Empty) }
     });
     unpacked.await.map_err(io::Error::other)??;
