@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use icefield_api::{SessionEnd, SessionRequest, TerminalRequest};
 use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, LaunchSpec};
@@ -23,6 +23,9 @@ use super::streams::{Streams, set_size};
 
 /// The time that the shim gets to stop a command. It kills any remaining processes after its own grace period.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The exit code of a command that got SIGKILL, and the time for which its replica's exit still counts as the cause.
+const KILLED: u8 = 128 + 9;
+const REPLICA_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An `exec` command in a replica.
 #[derive(Debug)]
@@ -78,7 +81,13 @@ impl Command {
     /// Waits until the command and its descendants have exited.
     pub(super) async fn exited(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
-        let replica_exited = self.replica.pid().is_some() && !self.replica.is_alive();
+        let has_exited = || self.replica.pid().is_some() && !self.replica.is_alive();
+        // A replica that stops kills its containers first, and exits after them.
+        let deadline = Instant::now() + if code == KILLED { REPLICA_EXIT_TIMEOUT } else { Duration::ZERO };
+        while !has_exited() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let replica_exited = has_exited();
         self.streams.end.send_replace(Some(SessionEnd { code, replica_exited }));
     }
 
