@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use console::Term;
 use icefield_api::operations::{GetCaller, ImportSecrets};
-use icefield_api::{SecretImport, SecretImportResponse, SecretRequest, SecretValue};
+use icefield_api::{SecretImport, SecretImportResponse, SecretRequest, SecretStatus, SecretValue};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::rollout::RolloutScope;
@@ -59,6 +59,9 @@ enum SecretCommand {
     },
     /// Lists the secrets, and the services that use them
     List {
+        /// List only this namespace's
+        #[arg(long, value_name = "NAME")]
+        namespace: Option<Name>,
         #[command(flatten)]
         json: JsonArgs,
     },
@@ -112,8 +115,9 @@ pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u
                 output::line("until then, a server that accepts all versions in use still accepts the old one")?;
             }
         }
-        SecretCommand::List { json } => {
-            let list = client.secrets().await?;
+        SecretCommand::List { namespace, json } => {
+            let mut list = client.secrets().await?;
+            list.secrets.retain(|secret| namespace.is_none() || secret.namespace == *namespace);
             if json.json {
                 output::json(&list)?;
             } else {
@@ -154,15 +158,23 @@ async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result
     let unchanged = request.values.len() - changed.len();
     let set = if changed.is_empty() { "nothing is set".to_owned() } else { listed("set", &changed).split_off(2) };
     output::line(&format!("{set}; {unchanged} unchanged{}", consumers(&services, &kept)))?;
-    for name in changed.iter().filter(|name| !name.is_variable()) {
-        output::line(&format!("{name} is not named like a variable, so only services that name it get it"))?;
+    let mut imported = client.secrets().await?.secrets;
+    imported.retain(|secret| secret.namespace == request.namespace && request.values.contains_key(&secret.name));
+    // The values may be unchanged because an earlier import has stored them, whose rollout then failed.
+    let users = Vec::from_iter(BTreeSet::from_iter(imported.iter().flat_map(|secret| secret.services.clone())));
+    hint_at_namespace(request.namespace.as_ref(), &users)?;
+    let status = client.status(None, connect::NO_WAIT).await?;
+    let namespace = request.namespace.as_ref().map(Name::as_str);
+    let is_deployed = status.services.iter().any(|service| service.name.namespace() == namespace);
+    for SecretStatus { name, .. } in imported.iter().filter(|secret| secret.services.is_empty()) {
+        if !name.is_variable() {
+            output::line(&format!("{name} is not named like a variable, so only services that name it get it"))?;
+        } else if is_deployed {
+            output::line(&format!("no service gets {name}: each sets that variable itself, or does not use it"))?;
+        }
     }
-    hint_at_namespace(request.namespace.as_ref(), &services)?;
-    if services.is_empty() {
-        return Ok(0);
-    }
-    let Some(revision) = client.status(None, connect::NO_WAIT).await?.revision else { return Ok(0) };
-    let scope = RolloutScope { only: &services, ..RolloutScope::default() };
+    let Some(revision) = status.revision.filter(|_| !users.is_empty()) else { return Ok(0) };
+    let scope = RolloutScope { only: &users, ..RolloutScope::default() };
     follow(client, &revision, scope, ROLLOUT_TIMEOUT, &mut LiveText::new(Term::stdout()))
         .await
         .map_err(|error| error.hint("the new values are stored; correct them, or use `icefield secret remove`"))
