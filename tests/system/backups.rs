@@ -334,6 +334,27 @@ service("db", namespace = "team", run = exec(["sleep", "9999"]), volumes = volum
     }
 
     #[test]
+    fn an_application_is_restored_by_its_name_and_is_up_afterwards() {
+        let shop = Shop::start();
+        shop.apply(
+            r#"namespace("app")
+for name, shared in {"db": None, "web": "media"}.items():
+    service(name, namespace = "app", run = exec(["sh", "-c", "sleep 3; touch up; sleep 9999"]),
+        health = command(["test", "-e", "up"]), volumes = {"data": volume(shared = shared, backup = True)})"#,
+        );
+        let exec = |script| ["app/db", "app/web"].map(|service| shop.exec(service, script));
+        exec("echo old > rows");
+        shop.ok("backup create app");
+        exec("echo new > rows; rm $OLDPWD/up");
+        shop.fails("backup restore app --snapshot 12345678 --yes", "name one: app/db, shared:app/media");
+        shop.ok("backup restore app --yes");
+        assert_eq!(exec("cat rows; test -e $OLDPWD/up"), ["old", "old"]);
+        exec("echo new > rows; rm $OLDPWD/up");
+        shop.ok("backup restore app/media --yes");
+        assert_eq!(shop.exec("app/web", "cat rows; test -e $OLDPWD/up"), "old");
+    }
+
+    #[test]
     fn a_killed_restic_or_agent_leaves_no_snapshot_and_no_process() {
         let mut shop = Shop::start();
         shop.apply_with_directory("");

@@ -31,7 +31,7 @@ pub(crate) struct VolumeBackupArgs {
 enum BackupCommand {
     /// Lists the volumes with their last good backups, or the snapshots of one owner
     List {
-        /// The service, the replica (db/0), the job, or the shared volume (shared:media)
+        /// The application, the service, the replica (db/0), the job, or the shared volume (shared:media)
         owner: Option<VolumeOwner>,
         /// Read the snapshots from the target, instead of showing those that the last backup saw
         #[arg(long, requires = "owner")]
@@ -50,7 +50,7 @@ enum BackupCommand {
     Restore(RestoreVolumesArgs),
     /// Cancels backups, test restores and restores, or dismisses a failed restore
     Cancel {
-        /// The service, the replica (db/0), the job, or the shared volume (shared:media)
+        /// The application, the service, the replica (db/0), the job, or the shared volume (shared:media)
         owner: VolumeOwner,
     },
     /// Prints the repository of a volume and its password, as shell variables for restic

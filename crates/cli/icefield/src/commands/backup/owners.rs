@@ -1,4 +1,4 @@
-//! Finds the volumes that a user means by the name of a service, a shared volume or a bind.
+//! Finds the volumes that a user means by the name of an application, a service, a shared volume or a bind.
 
 use std::collections::BTreeSet;
 
@@ -29,10 +29,11 @@ pub(super) async fn resolve(client: &Client, named: &VolumeOwner) -> Result<Vec<
 /// Like [`resolve`], for a command that takes one owner. A service with volumes of its own stands for those.
 pub(super) async fn resolve_one(client: &Client, named: &VolumeOwner) -> Result<VolumeOwner, CommandError> {
     let mut owners = resolve(client, named).await?;
-    if owners.len() > 1 && owners[0].shared {
+    if owners.len() > 1 && (owners[0].shared || owners[0].service.name() != named.service.name()) {
         let names: Vec<String> = owners.iter().map(ToString::to_string).collect();
-        return Err(CommandError::new(format!("{named} uses several shared volumes"))
-            .hint(format!("name one: {}", names.join(", "))));
+        return Err(
+            CommandError::new(format!("{named} has several volumes")).hint(format!("name one: {}", names.join(", ")))
+        );
     }
     Ok(owners.swap_remove(0))
 }
@@ -46,7 +47,14 @@ fn owners_in(spec: &Spec, named: &VolumeOwner) -> Vec<VolumeOwner> {
                 || volume.as_str().strip_prefix(BindUpload::VOLUME_PREFIX) == Some(name.name())
         };
         let volume = in_namespace.flat_map(|(_, unit)| unit.shared_volumes()).find(is_named);
-        return Vec::from_iter(volume.map(|volume| VolumeOwner::shared(name, volume)));
+        if let Some(volume) = volume {
+            return vec![VolumeOwner::shared(name, volume)];
+        }
+        let is_namespace = name.namespace().is_none() && named.index.is_none();
+        let users = spec.units().filter(|(user, _)| is_namespace && user.namespace() == Some(name.name()));
+        let owners =
+            users.flat_map(|(user, _)| owners_in(spec, &VolumeOwner { service: user.clone(), ..named.clone() }));
+        return Vec::from_iter(BTreeSet::from_iter(owners));
     };
     let has_own = unit.own_volumes().next().is_some();
     // The data of one replica does not include what it shares with others.

@@ -3,13 +3,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use icefield_api::operations::{PreviewRestore, RestoreBackup};
 use icefield_api::{
-    BackupKind, CaptureMethod, ConditionKind, ReplicaState, RestorePhase, RestorePreview, RestoreRequest,
-    RestoreStatus, RestoredVolume, Status, VolumeOwner,
+    BackupKind, CaptureMethod, ConditionKind, ReplicaState, ReplicaStatus, RestorePhase, RestorePreview,
+    RestoreRequest, RestoreStatus, RestoredVolume, ServiceStatus, Status, VolumeOwner,
 };
 use icefield_client::Client;
 use icefield_command::CommandError;
+use icefield_command::client::applied_spec;
 use icefield_command::environment::now;
-use icefield_spec::{Millis, Name};
+use icefield_spec::{Millis, Name, ServiceName};
 
 use super::progress::{POLL_INTERVAL, ProgressText, poll};
 use super::{owners, restore_all, task, with_hint};
@@ -22,7 +23,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The arguments of `icefield backup restore`.
 #[derive(Debug, Args)]
 pub(super) struct RestoreVolumesArgs {
-    /// The service, the replica (db/0), the job, or the shared volume (shared:media) that gets the data
+    /// The application, the service, the replica (db/0), the job, or the shared volume (shared:media) that gets the data
     #[arg(required_unless_present = "all")]
     owner: Option<VolumeOwner>,
     /// Restore every volume that is missing on its node, or whose node was removed
@@ -159,13 +160,24 @@ pub(super) async fn wait_for_replicas(
 ) -> Result<(), CommandError> {
     let begin = Instant::now();
     let mut progress = ProgressText::new();
+    let spec = applied_spec(client).await?;
+    let is_restored =
+        |user: &ServiceName, shared| volumes.iter().any(|one| one.owner == VolumeOwner::shared(user, shared));
+    let sharing =
+        spec.services.iter().filter(|(name, one)| one.unit.shared_volumes().any(|key| is_restored(name, key)));
+    let sharing: Vec<&ServiceName> = sharing.map(|(name, _)| name).collect();
     loop {
         let mut waiting: Vec<String> = match client.status(None, connect::NO_WAIT).await {
             Err(error) if error.is_transient() => vec![error.to_string()],
             Err(error) => return Err(error.into()),
             Ok(status) => {
                 volumes.iter().try_for_each(|volume| check_load(&status, volume))?;
-                volumes.iter().filter_map(|volume| unready(&status, volume)).collect()
+                let users = status.services.iter().filter(|service| sharing.contains(&&service.name));
+                volumes
+                    .iter()
+                    .filter_map(|volume| unready(&status, volume))
+                    .chain(users.filter_map(unready_user))
+                    .collect()
             }
         };
         waiting.dedup();
@@ -197,7 +209,14 @@ fn check_load(status: &Status, volume: &RestoredVolume) -> Result<(), CommandErr
     Err(failed.hint.iter().cloned().fold(CommandError::new(failed.message.clone()), CommandError::hint))
 }
 
-/// Returns the reason why the replica of a restored volume is not in service yet. Jobs and shared volumes have no replica to wait for.
+/// Returns the reason why a service that uses a restored shared volume is not up yet.
+fn unready_user(service: &ServiceStatus) -> Option<String> {
+    let is_up = |replica: &&ReplicaStatus| matches!(replica.state, ReplicaState::Healthy | ReplicaState::Completed);
+    let up = service.replicas.iter().filter(is_up).count();
+    (up < service.desired as usize).then(|| format!("{} is not healthy yet", service.name))
+}
+
+/// Returns the reason why the replica of a restored volume is not in service yet. Jobs and shared volumes have no such replica.
 fn unready(status: &Status, volume: &RestoredVolume) -> Option<String> {
     let id = volume.owner.replica()?;
     let service = status.services.iter().find(|service| service.name == id.service);

@@ -12,7 +12,7 @@ use crate::{output, render};
 /// The arguments of `icefield backup create` and `icefield backup verify`.
 #[derive(Debug, Args)]
 pub(super) struct BackupTaskArgs {
-    /// The service, the replica (db/0), the job, or the shared volume (shared:media)
+    /// The application, the service, the replica (db/0), the job, or the shared volume (shared:media)
     owner: VolumeOwner,
     /// Return immediately, without waiting for completion
     #[arg(long)]
