@@ -80,6 +80,7 @@ func main() {
         hosting.run(
             "echo DJANGO_SETTINGS_MODULE=shop.settings | ssh -p 7722 git@git.apps.test secret import --namespace shop",
         );
+        hosting.run("icefield exec shop/web -- python manage.py dumpdata auth.user | grep alice");
         // The files that `init` writes deploy the same application, with its data.
         hosting.run("cd shop; icefield init; grep collectstatic Dockerfile");
         assert!(hosting.push("shop").contains("found icefield.star"));
@@ -118,5 +119,17 @@ func main() {
         hosting.write("go/main.go", GO);
         hosting.push("go");
         hosting.expect("go", "/", "hello from Go");
+
+        // The tag of the base image moves to one without Go.
+        hosting.run(
+            "cd data/docker/registry/v2/repositories/library; rm -r golang; cp -r debian golang
+            mv golang/_manifests/tags/trixie-slim golang/_manifests/tags/1.24",
+        );
+        hosting.run("echo >>go/main.go");
+        hosting.push("go");
+        let pulled = hosting.run(
+            "cd go; git commit -qm Pull --allow-empty; ! git push -o pull ssh://git@git.apps.test:7722/go main 2>&1",
+        );
+        assert!(pulled.contains("go: not found"), "{pulled}");
     }
 }

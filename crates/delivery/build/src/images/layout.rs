@@ -1,4 +1,4 @@
-//! Images in files: the OCI image layout, the older archives of `docker save`, and Podman's `dir:` transport.
+//! Images in files: the OCI image layout, and the older archives of `docker save`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -50,18 +50,12 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
 }
 
 /// Imports the image from an OCI layout directory, which must not contain symlinks.
-fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
+pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let image = store_image(
         store,
         &mut BlobDirectory(&directory.join("blobs/sha256")),
         &read_document(&directory.join("index.json"))?,
     )?;
-    Ok(with_content_digest(image))
-}
-
-/// Imports the image from a directory that `podman push` has written with the `dir:` transport.
-pub(super) fn read_pushed(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
-    let image = store_image(store, &mut BlobDirectory(directory), &read_document(&directory.join("manifest.json"))?)?;
     Ok(with_content_digest(image))
 }
 

@@ -1,6 +1,6 @@
 //! Builds images with the user's Podman, and imports its `localhost/…` images.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,7 +16,7 @@ use icefield_spec::{Dockerfile, ImageReference, StoredImage};
 use rustix::fs::Access;
 
 use super::base_images::{newest_feature, rename_images};
-use super::layout::read_pushed;
+use super::layout::read_layout;
 use super::manifest::architecture;
 use super::store::ImageStore;
 use super::{ImageSources, build_cache, secrets};
@@ -48,32 +48,43 @@ pub(super) fn build(
     let build_for = |system: &String| {
         let scratch = store.scratch()?;
         let id = scratch.path().join("id");
-        let mut command = Command::new("podman");
+        let mut registries = None;
+        if let Some(mirror) = mirror.as_ref().filter(|mirror| !mirror.has_tls()) {
+            // `--tls-verify=false` would apply to all registries.
+            let file = registries.insert(scratch.path().join("registries.conf"));
+            fs::write(file, format!("[[registry]]\nlocation = {:?}\ninsecure = true\n", mirror.location()))?;
+        }
+        let podman = || {
+            let mut podman = Command::new("podman");
+            podman.arg("--log-level=error").envs(registries.iter().map(|file| ("CONTAINERS_REGISTRIES_CONF", file)));
+            podman
+        };
+        let mut command = podman();
         // The OCI format has neither HEALTHCHECK nor SHELL.
-        command.args(["--log-level=error", "build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
+        command.args(["build", "--format=docker", "--layers", "--iidfile"]).arg(&id);
         command.args(secrets::options(dockerfile, &text, sources.secrets, scratch.path())?);
         let copy = scratch.path().join("Dockerfile");
         // With `--platform`, Podman asks the registry at each build. Without, it takes a cached image of any architecture.
         let mut needs_platform = architecture(system) != architecture(std::env::consts::ARCH);
+        let mut bases = BTreeSet::new();
         let qualified = |name: &str| {
             let name = qualify(name, mirror.as_ref())?;
             needs_platform |= cached_architecture(&name).is_some_and(|cached| cached != architecture(system));
+            bases.insert(name.clone());
             Some(name)
         };
         fs::write(&copy, rename_images(&text, &build_arguments(dockerfile, system), qualified))?;
         command.arg("--file").arg(copy);
-        command.args(needs_platform.then(|| format!("--platform=linux/{}", architecture(system))));
+        let platform = format!("--platform=linux/{}", architecture(system));
+        command.args(needs_platform.then_some(&platform));
         let beside = |file: &PathBuf| ["dockerignore", "containerignore"].map(|end| file.with_added_extension(end));
         if let Some(file) = file.iter().flat_map(beside).find(|file| file.is_file()) {
             command.arg("--ignorefile").arg(file);
         }
-        if let Some(mirror) = mirror.as_ref().filter(|mirror| !mirror.has_tls()) {
-            // `--tls-verify=false` would apply to all registries.
-            let registries = scratch.path().join("registries.conf");
-            fs::write(&registries, format!("[[registry]]\nlocation = {:?}\ninsecure = true\n", mirror.location()))?;
-            command.env("CONTAINERS_REGISTRIES_CONF", registries);
+        // Podman 5.4 ignores `build --pull=newer`.
+        for name in bases.iter().filter(|name| sources.pins.is_update && !name.starts_with("localhost/")) {
+            run(podman().args(["pull", "--quiet", &platform, name]), sources)?;
         }
-        command.args(sources.pins.is_update.then_some("--pull=newer"));
         command.args(dockerfile.target.iter().map(|target| format!("--target={target}")));
         command.args(dockerfile.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
         // Podman 5 opens a file of `RUN --mount` for writing, and the source of a push is read-only.
@@ -171,7 +182,11 @@ fn qualify(name: &str, mirror: Option<&Endpoint>) -> Option<String> {
 
 /// Returns the OCI architecture of an image in Podman's storage; `None` if it is not there.
 fn cached_architecture(name: &str) -> Option<String> {
-    let inspect = ["image", "inspect", "--format={{.Architecture}}", name];
+    inspect(name, "{{.Architecture}}")
+}
+
+fn inspect(image: &str, template: &str) -> Option<String> {
+    let inspect = ["image", "inspect", "--format", template, image];
     let output = Command::new("podman").args(inspect).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -196,11 +211,28 @@ fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::R
     let id = id.trim_start_matches("sha256:");
     store.image(&("podman", id), || {
         let directory = store.scratch()?;
-        // Unlike `oci:`, this transport keeps the format of the image.
-        let push = ["push", "--quiet", "--compress", id, "dir:image"];
+        let layout = directory.path().join("image");
+        // Compressing a base image takes far longer than a cached build. Podman skips a layer if the layout has a file of its name.
+        let diff_ids = diff_ids(id);
+        let blobs = layout.join("blobs/sha256");
+        fs::create_dir_all(&blobs)?;
+        for known in diff_ids.iter().filter(|digest| store.find_blob(digest).is_some()) {
+            fs::write(blobs.join(known.trim_start_matches("sha256:")), "")?;
+        }
+        let push = ["push", "--quiet", "--format=v2s2", id, "oci:image"];
         run(Command::new("podman").args(push).current_dir(directory.path()), sources)?;
-        read_pushed(store, &directory.path().join("image"))
+        let image = read_layout(store, &layout)?;
+        for files in image.systems.values().filter(|files| files.layers.len() == diff_ids.len()) {
+            diff_ids.iter().zip(&files.layers).for_each(|(digest, package)| store.record_blob(digest, package));
+        }
+        Ok(image)
     })
+}
+
+/// Returns the digests of an image's uncompressed layers, lowest first; none if Podman does not tell them.
+fn diff_ids(id: &str) -> Vec<String> {
+    let listed = inspect(id, "{{range .RootFS.Layers}}{{.}} {{end}}").unwrap_or_default();
+    listed.split_whitespace().filter(|word| ImageReference::is_digest(word)).map(str::to_owned).collect()
 }
 
 /// Runs Podman, and returns the last line of output. Errors include the tail of the output.

@@ -86,8 +86,7 @@ impl<'a> ImageStore<'a> {
         digest: Option<&str>,
         write: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<StorePath> {
-        let record = digest.map(|digest| self.records.join(digest.replace(':', "-")));
-        if let Some(path) = record.as_deref().and_then(read_record).filter(|path| self.has(path)) {
+        if let Some(path) = digest.and_then(|digest| self.find_blob(digest)) {
             return Ok(path);
         }
         let directory = self.scratch()?;
@@ -98,10 +97,20 @@ impl<'a> ImageStore<'a> {
         }
         let packed = self.packages.pack(directory.path(), &mut |_| true)?;
         let path: StorePath = StoreDir::packages().join(&packed).parse().map_err(io::Error::other)?;
-        if let Some(record) = record {
-            let _ = fs::write(record, serde_json::to_vec(&path)?);
+        if let Some(digest) = digest {
+            self.record_blob(digest, &path);
         }
         Ok(path)
+    }
+
+    /// Returns the package of the blob with this digest. It may have a layer in another compression.
+    pub(super) fn find_blob(&self, digest: &str) -> Option<StorePath> {
+        read_record(&self.records.join(digest.replace(':', "-"))).filter(|path| self.has(path))
+    }
+
+    pub(super) fn record_blob(&self, digest: &str, package: &StorePath) {
+        // The record is only a cache.
+        let _ = fs::write(self.records.join(digest.replace(':', "-")), serde_json::json!(package).to_string());
     }
 
     /// Assembles a multi-platform image. Fails if no node can run it.
