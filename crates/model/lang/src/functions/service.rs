@@ -166,10 +166,8 @@ pub(crate) static SERVICE: Function = Function {
             unit.health = wake_check(&unit);
         }
         let routes = call.field("routes", |arg| arg.items(|item| service_route(item, name.as_ref()?)));
-        if unit.health.is_none() {
-            unit.route_check =
-                name.as_ref().zip(routes.as_deref()).and_then(|(name, routes)| route_check(name, &unit, routes));
-        }
+        unit.route_check =
+            name.as_ref().zip(routes.as_deref()).and_then(|(name, routes)| route_check(name, &unit, routes));
         let service = Service {
             autoscale,
             daemon,
@@ -193,11 +191,13 @@ pub(crate) static SERVICE: Function = Function {
     },
 };
 
-/// Returns a check of the first port of the service `name` that one of its `routes` leads to.
+/// Returns a check of the first port of the service `name` that one of its `routes` leads to, unless `health` checks that port.
 fn route_check(name: &Name, unit: &Unit, routes: &[Route]) -> Option<Health> {
     let mut own = routes.iter().flat_map(Route::backends).filter(|backend| backend.service.name() == name.as_str());
     let port = own.find_map(|backend| backend.port_name(&unit.ports))?;
-    Some(Health::new(icefield_spec::Probe::Tcp { port: port.clone() }))
+    // A standby need not listen.
+    let is_covered = unit.health.as_ref().is_some_and(|own| own.probe.port() == Some(port) || unit.active.is_some());
+    (!is_covered).then(|| Health::new(icefield_spec::Probe::Tcp { port: port.clone() }))
 }
 
 /// Reads the number of replicas. Reports a number that is given for a daemon, which has none.

@@ -74,7 +74,7 @@ pub struct Unit {
     /// as its process runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// The check of a port that has a route. It is the readiness check unless `health` or the image has one.
+    /// The check of a port that has a route. It is the readiness check, or must pass beside that until the replica is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_check: Option<Health>,
     /// The liveness check: a replica that fails it is restarted.

@@ -390,8 +390,8 @@ impl AgentLoop {
             }
             Action::Stop { id } => self.runs.terminate(&id),
             Action::Kill { id } => self.runs.kill(&id),
-            Action::Probe { id, kind, health } => {
-                self.runs.check_health(&id, kind, health, self.state.is_healthy(&id), &mut self.tasks)
+            Action::Probe { id, kind, health, routed } => {
+                self.runs.check_health(&id, kind, health, routed, self.state.is_healthy(&id), &mut self.tasks)
             }
             Action::Remove { id } => {
                 let run = self.runs.remove(&id);

@@ -15,7 +15,7 @@ use icefield_runtime::driver::driver_of;
 use icefield_runtime::launch::{LaunchSpec, renew_private_tmp};
 use icefield_runtime::process::Process;
 use icefield_runtime::time::{Uptime, unix_time};
-use icefield_spec::{Health, Millis, NixosContainer, Probe};
+use icefield_spec::{Health, Millis, Name, NixosContainer, Probe};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, HealthCheckEvent, Tasks};
@@ -282,6 +282,7 @@ impl Runs {
         id: &ReplicaId,
         kind: CheckKind,
         health: Health,
+        routed: Option<Name>,
         is_healthy: bool,
         tasks: &mut Tasks,
     ) {
@@ -321,6 +322,10 @@ impl Runs {
             if result == CheckResult::Passed {
                 let is_default = checks_units && health == *NixosContainer::unit_check();
                 result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
+            }
+            // The check of an image or a user may pass while nothing listens where the route leads.
+            if let Some(port) = routed.filter(|_| !is_healthy && result == CheckResult::Passed) {
+                result = run_check(&Health::new(Probe::Tcp { port }), &replica).await;
             }
             // A failed unit explains more than the closed port that follows from it.
             if let (true, Some(units), CheckResult::Failed(reason)) = (checks_units, &unit_failures, &mut result) {

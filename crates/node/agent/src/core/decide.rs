@@ -1,7 +1,9 @@
+use std::sync::Arc;
+
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
-use icefield_spec::{Health, Unit};
+use icefield_spec::{Health, Name, Unit};
 
 use super::replica::{Phase, Replica};
 use super::{CheckKind, NodeState, Timings};
@@ -15,8 +17,9 @@ pub(crate) enum Action {
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
-    /// Run a check; [`super::Event::Checked`] must follow, if the process does not exit first.
-    Probe { id: ReplicaId, kind: CheckKind, health: Health },
+    /// Run a check; [`super::Event::Checked`] must follow, if the process does not exit first. A replica only becomes healthy if the
+    /// port `routed` is open too.
+    Probe { id: ReplicaId, kind: CheckKind, health: Health, routed: Option<Name> },
     /// Clean up a replica that is no longer assigned to this node.
     Remove { id: ReplicaId },
 }
@@ -73,11 +76,21 @@ pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment
     for (id, replica) in &mut state.replicas {
         let waits = state.waiting.contains_key(id);
         let is_held = state.held.contains_key(id);
-        let target = match desired.target(id) {
-            ReplicaTarget::Run(..) if is_held => ReplicaTarget::Held,
-            target => target,
+        let running = replica.unit.clone().filter(|_| matches!(replica.phase, Phase::Up { .. }));
+        let target = match (desired.target(id), &running) {
+            (ReplicaTarget::Run(..), _) if is_held => ReplicaTarget::Held,
+            // A process that waits for its successor would fail that one's checks.
+            (ReplicaTarget::Run(node_config, planned, _), Some(unit)) if !replica.has_revision(planned.revision) => {
+                ReplicaTarget::Run(node_config, planned, unit)
+            }
+            (target, _) => target,
         };
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
+        if let ReplicaTarget::Run(node_config, planned, _) = target
+            && replica.has_revision(planned.revision)
+        {
+            replica.unit = node_config.unit(id).map(|planned| Arc::clone(&planned.unit));
+        }
         if !matches!(action, Some(Action::Remove { .. })) {
             let unit = if let ReplicaTarget::Run(_, _, unit) = target { Some(unit) } else { None };
             let checked = unit.filter(|_| !matches!(target, ReplicaTarget::Run(_, planned, _) if planned.held));
@@ -161,7 +174,10 @@ fn step(
         (Phase::Up { checks, .. }, ReplicaTarget::Run(_, _, unit)) => {
             let due = checks.advance(unit, timings, now);
             replica.cancel_drain();
-            due.map(|(kind, health)| Action::Probe { id: id.clone(), kind, health: health.clone() })
+            let (kind, health) = due?;
+            let routed = unit.route_check.as_ref().filter(|routed| kind == CheckKind::Readiness && *routed != health);
+            let routed = routed.and_then(|check| check.probe.port()).cloned();
+            Some(Action::Probe { id: id.clone(), kind, health: health.clone(), routed })
         }
         (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, unit)) if unit.once && has_begun => {
             replica.fail_unknown_job(Incarnation::of(node_config, desired));

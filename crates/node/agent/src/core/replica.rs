@@ -1,9 +1,10 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
-use icefield_spec::{Millis, RestartPolicy, Unit};
+use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
 
 use super::backoff::Backoff;
 use super::crash_loop::CrashLoop;
@@ -22,6 +23,8 @@ use super::{CheckKind, Event, InitialState, Timings};
 pub(super) struct Replica {
     /// The revision, ports and volumes of the current or last process; `None` if they were not recorded.
     pub(super) incarnation: Option<Incarnation>,
+    /// The unit of that revision; `None` if it was adopted and no node config has had it since.
+    pub(super) unit: Option<Arc<Unit>>,
     pub(super) phase: Phase,
     pub(super) restarts: u32,
     /// The revision, ports and volumes to start with once the replica is unblocked; `None` if it is not blocked.
@@ -89,6 +92,7 @@ impl Replica {
     pub(super) fn new(now: Moment) -> Self {
         Self {
             incarnation: None,
+            unit: None,
             phase: Phase::Down { due: Some(now), failed: false },
             restarts: 0,
             waiting_for: None,
@@ -261,6 +265,10 @@ impl Replica {
             }
             _ => ended.map(str::to_owned),
         }
+    }
+
+    pub(super) fn has_revision(&self, revision: Revision) -> bool {
+        self.incarnation.as_ref().is_some_and(|own| own.revision == revision)
     }
 
     /// Applies the restart policy of the current incarnation's `unit`. A replica that has completed or reached its restart limit stays

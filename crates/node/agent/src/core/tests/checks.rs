@@ -31,6 +31,20 @@ fn a_replica_that_is_not_ready_keeps_running_and_recovers() {
 }
 
 #[test]
+fn a_process_keeps_its_own_checks_until_its_successor_can_start() {
+    let mut world = up(&unit(1, Some(health())));
+    world.reconcile();
+    world.on_event("web/0", good());
+    let other = Health { probe: Probe::Tcp { port: name("admin") }, ..health() };
+    let next = Unit { liveness: Some(other.clone()), ..unit(2, Some(other)) };
+    world.plan = Some(node_config(&[("web/0", &next)]));
+    world.state.set_waiting([("web/0".parse().unwrap(), "waiting for its image".to_owned())].into());
+    world.now = Duration::from_secs(1);
+    let actions = world.decide().0;
+    assert!(matches!(&actions[..], [Action::Probe { health: own, .. }] if *own == health()), "{actions:?}");
+}
+
+#[test]
 fn a_replica_that_is_not_ready_after_its_grace_is_unhealthy_and_keeps_running() {
     let mut world = up(&unit(1, Some(health())));
     world.reconcile();
