@@ -225,6 +225,8 @@ fn the_website_is_guessed_and_a_doubt_names_the_line_to_add() {
     }
     let tool = behind_a_gateway("services: {db-admin: {image: adminer, ports: ['127.0.0.1:8080:8080']}}", false);
     assert!(!tool.has_routes);
+    let labelled = "services: {chat: {image: i, ports: ['8448:8448'], labels: [traefik.http.services.chat.loadbalancer.server.port=8008]}}";
+    assert!(behind_a_gateway(labelled, false).notes.section(Doubtful).contains("routes: [8008]"));
 }
 
 #[test]

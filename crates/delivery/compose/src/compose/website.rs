@@ -59,6 +59,12 @@ pub(super) fn add_route(services: &mut BTreeMap<String, Yaml>, notes: &mut Notes
             "the gateway terminates TLS, and sends plain HTTP to port {target}. If this proxy redirects that to HTTPS or orders \
              certificates, turn that off, or add `x-icefield: {{routes: [PORT]}}` to the service behind it"
         ));
+    } else if let Some(port) = traefik_port(&services[&service]).filter(|port| *port != target) {
+        // Traefik may ask for a login in front of that port, so only the user can make it public.
+        warn(format!(
+            "port {target} gets the URL, but a label sends Traefik to port {port}. If that is the website, add \
+             `x-icefield: {{routes: [{port}]}}` to this service"
+        ));
     } else if let Some(rival) = all.iter().find(is_rival) {
         warn(format!(
             "port {target} gets the URL, which is a guess. To confirm it, add `x-icefield: {{routes: [{target}]}}` to this service; or \
@@ -76,6 +82,11 @@ pub(super) fn add_route(services: &mut BTreeMap<String, Yaml>, notes: &mut Notes
     let mut extension = Yaml::Map(keys.take("x-icefield").entries());
     extension.insert("routes", Yaml::Text(target.to_string()));
     keys.insert("x-icefield", extension);
+}
+
+fn traefik_port(keys: &Yaml) -> Option<u16> {
+    let mut labels = keys.at("labels").as_map().iter();
+    labels.find(|(name, _)| name.ends_with(".loadbalancer.server.port"))?.1.as_text().parse().ok()
 }
 
 fn candidates<'a>(service: &'a str, keys: &'a Yaml) -> impl Iterator<Item = Candidate<'a>> {

@@ -22,7 +22,7 @@ pub(super) fn expand_service(
             continue;
         }
         match key.as_str() {
-            "environment" | "sysctls" | "networks" => list_to_map(value, &['='])?,
+            "environment" | "labels" | "sysctls" | "networks" => list_to_map(value, &['='])?,
             "extra_hosts" => list_to_map(value, &['=', ':'])?,
             "tmpfs" => for_each_item(value, |_| {}),
             "extends" => wrap(value, "service"),
