@@ -56,6 +56,10 @@ mod platforms {
             assert!(!anna.refused("app", "main", reason).contains("is deployed"));
             assert_eq!(get(&url).as_deref(), Some("one"));
         }
+        let checked = "services: {monitor: {image: site, init: true, command: httpd -f -p 80, ports: ['3001:3001'], \
+                       healthcheck: {test: 'true', interval: 1s}}}";
+        anna.commit(&[("compose.yaml", checked)]);
+        anna.refused("app", "main", ":80, but not on 0.0.0.0:3001");
         cluster.stop();
     }
 
@@ -91,7 +95,12 @@ services: {store: {image: site, init: true, command: sleep 1000, volumes: ['./st
         environment.ok(import(&[]));
         read("/state/file");
         assert_has(&environment.run(import(&["--into", "/db"])).stderr, &["tar -C DIRECTORY"]);
-        tar(&["-C", "bind-state", "."]);
+        tar(&["-zC", "bind-state", "."]);
+        let mut damaged = std::fs::read(environment.path("data.tar")).unwrap();
+        *damaged.last_mut().unwrap() ^= 1;
+        std::fs::write(environment.path("data.tar"), damaged).unwrap();
+        assert_has(&environment.run(import(&["--into", "db_data"])).stderr, &["checksum"]);
+        tar(&["-zC", "bind-state", "."]);
         for name in ["db_data", "./state"] {
             environment.ok(import(&["--into", name]));
             ["/db/file", "/state/file"].into_iter().for_each(read);
@@ -195,6 +204,11 @@ secrets: {token: {environment: API_TOKEN}, word: {file: word.txt}}
 
         assert_has(&import("COLOUR=blue\nDB_PASSWORD=hidden-4"), &["updating app/web"]);
         assert_has(&get(&url).unwrap(), &["db://app:hidden-4@db blue"]);
+        assert_has(&import("URL=other"), &["no service gets URL"]);
+        anna.commit(&[("docker/compose.yaml", &COMPOSE.replace("httpd -f -h /www", "env; false"))]);
+        let failed = anna.refused("app", "main", "app/web/");
+        assert_has(&failed, &["EXTRA=***", "URL=db://app:***@db"]);
+        shown += &failed;
         for command in [&["status", "--json"][..], &["events"], &["secret", "list"], &["rollout", "history", "app/web"]]
         {
             shown += &environment.ok(command);
@@ -234,7 +248,12 @@ services:
         let large = std::fs::File::open(environment.write("large", &"x".repeat(8 << 20))).unwrap();
         assert_eq!(anna.ssh_with_input(&[], "run app/web -- cat", large).stdout.len(), 8 << 20);
 
-        environment.ok(["service", "scale", "app/web", "0"]);
+        std::thread::scope(|scope| {
+            let interrupted = scope.spawn(|| run("touch /data/running; sleep 1000"));
+            cluster.until("the command runs", |_| run("test -e /data/running").code == Some(0));
+            environment.ok(["service", "scale", "app/web", "0"]);
+            assert_has(&interrupted.join().unwrap().stderr, &["stopped, which terminated the command"]);
+        });
         assert_eq!(run("cat /data/index.html; ! wget -q localhost").stdout, "me\n");
         cluster.until("it is stopped again", |status| {
             crate::common::service(status, "app/web")["replicas"] == serde_json::json!([])

@@ -10,7 +10,7 @@ mod pipeline;
 pub mod pool_image;
 pub mod symlinks;
 
-pub use images::{BuildSecrets, ImagePins, mounted_secrets, remove_image_settings};
+pub use images::{BuildSecrets, ImagePins, mounted_secrets, redact, remove_image_settings};
 pub use pipeline::{
     BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments, reported_systems,
 };

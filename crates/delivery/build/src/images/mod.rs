@@ -27,7 +27,7 @@ use icefield_command::client::Connector;
 use icefield_spec::{Container, Image, ImageReference, Millis, Name, ServiceName, Spec, StoredImage, Unit};
 
 pub use self::pins::ImagePins;
-pub use self::secrets::{BuildSecrets, mounted_secrets};
+pub use self::secrets::{BuildSecrets, mounted_secrets, redact};
 use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
 pub use self::volumes::remove_image_settings;

@@ -72,8 +72,8 @@ pub(super) fn options(
     Ok(options)
 }
 
-/// Hides the values of secrets in a line of a build's output. Short ones, such as `true`, would hide ordinary words.
-pub(super) fn redact(line: String, known: &BuildSecrets) -> String {
+/// Hides the values of secrets in a line of output. Short ones, such as `true`, would hide ordinary words.
+pub fn redact(line: String, known: &BuildSecrets) -> String {
     const MIN_LENGTH: usize = 6;
     let values = known.values().filter_map(|(_, value)| value.text()).flat_map(str::lines);
     values.filter(|value| value.len() >= MIN_LENGTH).fold(line, |line, value| {

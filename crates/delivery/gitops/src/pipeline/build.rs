@@ -7,10 +7,11 @@ use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use icefield_api::operations::{GetBuildSecrets, GetCaller};
-use icefield_api::{BranchName, BuildSecretsRequest, FilePart, RegistryLoginRequest};
+use icefield_api::{BranchName, BuildSecretsRequest, FilePart, RegistryLoginRequest, SecretStatus};
 use icefield_build::packages::{publish, send_from};
 use icefield_build::{BuildSecrets, ImagePins};
 use icefield_cache::Packages;
+use icefield_client::ClientError;
 use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
@@ -127,16 +128,26 @@ impl Pipeline<'_> {
     ) -> Result<BuildSecrets, CommandError> {
         let mut secrets = BuildSecrets::new();
         for namespace in namespaces.into_iter().filter(|_| !mounted.is_empty()) {
-            let mut names = self.secret_names(namespace.as_ref())?;
-            names.retain(|name| {
+            secrets.extend(self.session.wait(self.secrets(namespace, |SecretStatus { name, .. }| {
                 mounted.contains(name) || name.is_variable() && mounted.contains(Dockerfile::ENV_SECRET)
-            });
-            if !names.is_empty() {
-                let request = BuildSecretsRequest { namespace, names };
-                secrets.extend(self.session.wait(self.client.call(GetBuildSecrets, [], &request))?.values);
-            }
+            }))?);
         }
         Ok(secrets)
+    }
+
+    /// Returns the values of those secrets of `namespace` that are `wanted`.
+    pub(super) async fn secrets(
+        &self,
+        namespace: Option<Name>,
+        wanted: impl Fn(&SecretStatus) -> bool,
+    ) -> Result<BuildSecrets, ClientError> {
+        let all = self.client.secrets().await?.secrets.into_iter();
+        let names: BTreeSet<_> =
+            all.filter(|secret| secret.namespace == namespace && wanted(secret)).map(|secret| secret.name).collect();
+        if names.is_empty() {
+            return Ok(BuildSecrets::new());
+        }
+        Ok(self.client.call(GetBuildSecrets, [], &BuildSecretsRequest { namespace, names }).await?.values)
     }
 
     /// Checks out the directory of `job`, and the other paths that it lists.

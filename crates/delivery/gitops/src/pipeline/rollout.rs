@@ -7,6 +7,7 @@ use icefield_api::{
     ApplyRequest, ChangedObject, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus,
     RouteStatus, Stack, StateVersion, Status,
 };
+use icefield_build::redact;
 use icefield_client::LogRequest;
 use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
@@ -174,7 +175,7 @@ impl Pipeline<'_> {
                 Err(error) => urls.lines.push(format!("! cannot check the URLs: {error}")),
             }
         }
-        let UrlReport { routes, lines, failures } = urls;
+        let UrlReport { routes, lines, is_down, failures } = urls;
         if !failures.is_empty() {
             let failed =
                 status.services.iter().filter(|service| failures.iter().any(|(name, _)| *name == service.name));
@@ -187,7 +188,10 @@ impl Pipeline<'_> {
             let error = failures.into_iter().fold(error, |error, (_, reason)| error.cause(reason));
             return Ok(Some(error.cause("to deploy it all the same, use `git push -o no-wait`")));
         }
-        (self.notify)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
+        (self.notify)(&match is_down && changed.is_empty() {
+            true => format!("! no service of {name} has changed, and it does not serve its URL; see `status`"),
+            false => format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()),
+        });
         lines.iter().for_each(|line| (self.notify)(line));
         addresses(&request.spec, &status, &routes).iter().for_each(|address| (self.notify)(&format!("  {address}")));
         Ok(None)
@@ -234,11 +238,15 @@ impl Pipeline<'_> {
     async fn show_log(&self, name: &ServiceName, index: ReplicaIndex, node: Option<Name>) {
         let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
         let read = async {
+            // A program that fails often prints its settings, and the output of a push often ends up in the log of a CI job.
+            let namespace = name.namespace().and_then(|namespace| Name::new(namespace).ok());
+            let secrets = self.secrets(namespace, |secret| secret.services.contains(name)).await.ok()?;
             let mut log = self.client.logs(name, index, &request).await.ok()?;
             while let Some(piece) = log.next().await.ok()? {
-                piece.lines.iter().for_each(|line| {
-                    (self.notify)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
-                });
+                for line in piece.lines {
+                    let text = redact(String::from_utf8_lossy(&line.text).into_owned(), &secrets);
+                    (self.notify)(&format!("{name}/{index}> {text}"));
+                }
             }
             Some(())
         };

@@ -79,7 +79,9 @@ pub(super) struct UrlReport {
     pub(super) routes: Vec<RouteStatus>,
     /// A line for each URL.
     pub(super) lines: Vec<String>,
-    /// The services that do not serve a URL, each with the reason.
+    /// True if an application that was not changed does not serve a URL.
+    pub(super) is_down: bool,
+    /// The changed services that do not serve a URL, each with the reason.
     pub(super) failures: Vec<(ServiceName, String)>,
 }
 
@@ -119,16 +121,17 @@ impl Pipeline<'_> {
             // A page with status 503 may announce maintenance.
             let mut declared =
                 spec.services.get(&route.service).into_iter().flat_map(|service| service.routes.iter().flatten());
-            let must_serve =
-                is_new && !declared.any(|own| own.path == route.path && matches!(own.to, RouteAction::Page(_)));
-            let problem = self.check_url(route, &url, &live_addresses(placed, nodes), must_serve).await.err()?;
+            let must_serve = !declared.any(|own| own.path == route.path && matches!(own.to, RouteAction::Page(_)));
+            let problem =
+                self.check_url(route, &url, &live_addresses(placed, nodes), is_new && must_serve).await.err()?;
             Some((must_serve && problem.patience().is_some(), url, problem))
         });
         let mut report = UrlReport::default();
         for (route, outcome) in routes.iter().zip(join_all(checks).await) {
             let service = &route.service;
+            report.is_down |= !is_new && matches!(outcome, Some((true, ..)));
             let line = match outcome {
-                Some((true, url, problem)) => {
+                Some((true, url, problem)) if is_new => {
                     report.failures.push((service.clone(), format!("{service}: {url} does not work: {problem}")));
                     continue;
                 }

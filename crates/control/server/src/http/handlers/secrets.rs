@@ -331,7 +331,8 @@ pub(crate) async fn for_build(
     }
     if let Some(first) = values.keys().next() {
         let first = SecretId { namespace, name: first.clone() };
-        app.audit(sender.author.facts(None, format!("read {first} and {} more for a build", values.len() - 1))).await?;
+        app.audit(sender.author.facts(None, format!("read {first} and {} more for a release", values.len() - 1)))
+            .await?;
     }
     Ok(Json(BuildSecrets { schema: SCHEMA, values }))
 }
