@@ -185,11 +185,14 @@ secrets: {token: {environment: API_TOKEN}, word: {file: word.txt}}
         let (_registry, environment) = start();
         let mut anna = Pusher::new(&environment, "anna");
         let cluster = anna.start_dev(&environment, &["--servers", "1"]);
-        anna.commit(&[
-            ("docker/compose.yaml", COMPOSE),
-            ("docker/Dockerfile", DOCKERFILE),
-            ("docker/word.txt", "-sample"),
-        ]);
+        let commit = |compose: &str| {
+            anna.commit(&[
+                ("docker/compose.yaml", compose),
+                ("docker/Dockerfile", DOCKERFILE),
+                ("docker/word.txt", "-sample"),
+            ])
+        };
+        commit(COMPOSE);
         assert_has(&anna.refused("app", "-o directory=docker main", "DB_PASSWORD"), &["secret import"]);
         let import = |text: &str| {
             let file = std::fs::File::open(environment.write("dotenv", text)).unwrap();
@@ -205,7 +208,7 @@ secrets: {token: {environment: API_TOKEN}, word: {file: word.txt}}
         assert_has(&import("COLOUR=blue\nDB_PASSWORD=hidden-4"), &["updating app/web"]);
         assert_has(&get(&url).unwrap(), &["db://app:hidden-4@db blue"]);
         assert_has(&import("URL=other"), &["no service gets URL"]);
-        anna.commit(&[("docker/compose.yaml", &COMPOSE.replace("httpd -f -h /www", "env; false"))]);
+        commit(&COMPOSE.replace("httpd -f -h /www", "echo EXTRA=$$EXTRA URL=$$URL; false"));
         let failed = anna.refused("app", "main", "app/web/");
         assert_has(&failed, &["EXTRA=***", "URL=db://app:***@db"]);
         shown += &failed;
