@@ -111,10 +111,8 @@ impl<R: Read> Read for LimitedReader<R> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Seek as _;
-
     use std::fs;
-    use std::io::Write;
+    use std::io::{Seek as _, Write};
 
     use super::*;
 

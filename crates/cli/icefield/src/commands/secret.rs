@@ -59,7 +59,7 @@ enum SecretCommand {
     },
     /// Lists the secrets, and the services that use them
     List {
-        /// List only this namespace's
+        /// List only the secrets of this namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
         #[command(flatten)]
@@ -160,7 +160,7 @@ async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result
     output::line(&format!("{set}; {unchanged} unchanged{}", consumers(&services, &kept)))?;
     let mut imported = client.secrets().await?.secrets;
     imported.retain(|secret| secret.namespace == request.namespace && request.values.contains_key(&secret.name));
-    // The values may be unchanged because an earlier import has stored them, whose rollout then failed.
+    // Unchanged values count too: an earlier import may have stored them, and failed to roll them out.
     let users = Vec::from_iter(BTreeSet::from_iter(imported.iter().flat_map(|secret| secret.services.clone())));
     hint_at_namespace(request.namespace.as_ref(), &users)?;
     let status = client.status(None, connect::NO_WAIT).await?;
