@@ -4,7 +4,7 @@ use icefield_api::ReplicaState;
 use icefield_lab::require;
 use icefield_spec::{Bytes, Cpu};
 
-use crate::fixture::{Fixture, check, exec, number_in, runs, sh};
+use crate::fixture::{Fixture, check, exec, number_in, runs, sh, until};
 use crate::runner::tests;
 
 tests![
@@ -20,6 +20,14 @@ async fn node_with_cgroups() -> Fixture {
     let fixture = Fixture::running().await;
     assert_eq!(fixture.cluster.heartbeat(|_| true).await.problems, [], "this test needs writable cgroups");
     fixture
+}
+
+/// Returns the PID of `web/0` once it is healthy and has become `sleep`. A check can pass while the shim still joins the cgroups.
+async fn healthy_sleep(fixture: &Fixture) -> u32 {
+    let pid = fixture.healthy("web/0").await;
+    until("the exec", || std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n"))
+        .await;
+    pid
 }
 
 /// Returns the cgroups in the launch spec of `web/0`.
@@ -61,7 +69,7 @@ async fn cgroups_are_created_and_removed() {
     let mut unit = exec(&["sleep", "1000"]);
     unit.cpu = Cpu::from_millis(500);
     fixture.want(1, &[("web/0", &unit)]);
-    let pid = fixture.healthy("web/0").await;
+    let pid = healthy_sleep(&fixture).await;
     let groups = groups(&fixture);
     assert!(!groups.is_empty());
     for group in &groups {
@@ -88,7 +96,7 @@ async fn a_health_check_has_the_limits_of_its_replica() {
     // The next check must not empty the file while the test reads it.
     unit.health = Some(check(&format!("cat /proc/self/cgroup > {0}.new && mv {0}.new {0}", groups.display())));
     fixture.want(1, &[("web/0", &unit)]);
-    let pid = fixture.healthy("web/0").await;
+    let pid = healthy_sleep(&fixture).await;
     let of_program = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     assert_eq!(std::fs::read_to_string(&groups).unwrap(), of_program);
 }
