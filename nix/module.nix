@@ -94,6 +94,8 @@ let
           EnvironmentFile = "-/run/icefield-${role}.first-start";
           Restart = "always";
           RestartSec = "1s";
+          # This keeps its ports from other users while it restarts.
+          FileDescriptorStoreMax = 8;
         };
       }
       more

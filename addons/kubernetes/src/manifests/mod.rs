@@ -264,9 +264,15 @@ impl Compiler<'_> {
             prometheus: _,
             domains: _,
             ports: _,
+            host_processes: _,
+            host_network: _,
+            egress,
         } = quota;
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());
+        if !egress.is_default() {
+            self.findings.differs("egress", "it is not enforced; add a NetworkPolicy");
+        }
         if name.len() > Name::MAX_LEN {
             self.findings.reject("namespace()", format!("{name} has more than 63 characters"));
         }

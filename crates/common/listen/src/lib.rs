@@ -11,6 +11,7 @@
 //! | `handshake.rs`, `handshake_limiter.rs` | TLS handshakes, and their rate |
 //! | `exchange.rs` | HTTP/1.1 and HTTP/2 on a connection |
 //! | `pool.rs`, `connection_groups.rs` | allocation of slots, and the choice of the connection that loses its slot |
+//! | `reserved.rs` | binds a daemon's port, and keeps it during restarts |
 //! | `write_timeout.rs` | closes connections whose client stops reading |
 
 mod accept;
@@ -21,6 +22,7 @@ mod handshake_limiter;
 mod host;
 mod limits;
 mod pool;
+mod reserved;
 mod write_timeout;
 
 pub use accept::serve;
@@ -28,3 +30,4 @@ pub use handshake::Security;
 pub use host::{Host, HttpService, NewClient};
 pub use limits::{Http2, Limits};
 pub use pool::{ConnectionSlot, Full, network};
+pub use reserved::bind_reserved;

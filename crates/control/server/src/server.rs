@@ -146,7 +146,7 @@ impl Server {
     pub async fn start(config: ServerConfig) -> Result<Self, StartError> {
         check(&config.security, config.listen)?;
         let listen = |source| StartError::Listen { address: config.listen, source };
-        let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
+        let listener = icefield_listen::bind_reserved(config.listen).map_err(listen)?;
         Self::start_on(listener, config).await
     }
 

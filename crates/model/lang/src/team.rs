@@ -27,6 +27,12 @@ impl TeamContext {
         Ok(Self { stack: stack.clone(), namespace, applied })
     }
 
+    /// True if the stack's namespace has that grant. An environment that does not exist yet will get its team's.
+    pub(crate) fn may_run_host_processes(&self) -> bool {
+        let namespaces = &self.applied.namespaces;
+        namespaces.get(&self.namespace).or(namespaces.get(self.stack.team())).is_some_and(|quota| quota.host_processes)
+    }
+
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn merged_spec(&self, file: &Spec) -> Spec {
         self.applied.clone().with_stack(Some(&self.stack), file.clone().into_workloads())

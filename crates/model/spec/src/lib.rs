@@ -52,6 +52,7 @@ pub use network::acme::{Acme, AcmeChallenge, DnsProvider};
 pub use network::cluster_network::{ClusterNetwork, Routing, ServiceDns};
 pub use network::demand_report::DemandReport;
 pub use network::discovery::{DOMAIN, FixedPorts};
+pub use network::egress::{Egress, EgressDestination, EgressRule, InvalidEgressRule};
 pub use network::floating_ip::FloatingIp;
 pub use network::gateway::{Gateway, GatewayTls};
 pub use network::gateway_report::{GatewayReport, RoutedRequests};

@@ -15,7 +15,6 @@ use icefield_runtime::driver::{DriverHost, Drivers};
 use icefield_runtime::systemd::Systemd;
 use icefield_runtime::time::Alarm;
 use icefield_spec::Revision;
-use rustix::net::SocketType;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -27,7 +26,7 @@ use crate::discovery::Discovery;
 use crate::generation::GenerationSelector;
 use crate::metrics::MetricsCollector;
 use crate::network::open_link;
-use crate::replica::{Launcher, reclaim_agent_address};
+use crate::replica::Launcher;
 use crate::shutdown::Shutdown;
 use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
@@ -70,15 +69,13 @@ impl Agent {
         if let (ServiceUsers::Own { .. }, Some(path)) = (&config.users, config.base_env.get_mut("PATH")) {
             *path = access::path_for_services(path);
         }
-        let listener = bind(&dirs, config.listen).await?;
+        let listener = bind(config.listen)?;
         let api = defer_accept(&listener).and_then(|()| listener.local_addr());
         let api = api.map_err(|source| AgentError::Listen { address: config.listen, source })?;
         let mut dns = None;
         let discovery = Discovery::open(&dirs, config.timings.clone());
         let link = open_link(&dirs, &config.address).map_err(|source| directory(&data, source))?;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
-            reclaim_agent_address(&dirs, address, SocketType::DGRAM).await;
-            reclaim_agent_address(&dirs, address, SocketType::STREAM).await;
             let server = DnsServer::start(address, discovery.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
             tracing::info!(address = %server.address(), "serving DNS");
@@ -114,14 +111,8 @@ impl Agent {
             Some(system) => Some(Activation::open(system, &data).map_err(|source| directory(&data, source))?),
             None => None,
         };
-        let cache = match config.exchange.as_ref().map(|exchange| exchange.listen) {
-            Some(address) => Some(bind(&dirs, address).await?),
-            None => None,
-        };
-        let metrics = match config.metrics {
-            Some(address) => Some(bind(&dirs, address).await?),
-            None => None,
-        };
+        let cache = config.exchange.as_ref().map(|exchange| bind(exchange.listen)).transpose()?;
+        let metrics = config.metrics.map(bind).transpose()?;
         let collector =
             MetricsCollector::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
         let clock = match config.clock.clone() {
@@ -181,9 +172,8 @@ impl Drop for Agent {
     }
 }
 
-async fn bind(dirs: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
-    reclaim_agent_address(dirs, address, SocketType::STREAM).await;
-    TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
+fn bind(address: SocketAddr) -> Result<TcpListener, AgentError> {
+    icefield_listen::bind_reserved(address).map_err(|source| AgentError::Listen { address, source })
 }
 
 /// Returns a random offset for DNS round-robin, so that it differs between nodes and restarts.

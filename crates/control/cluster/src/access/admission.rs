@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Bytes, Millis, Name, Rules, Service, ServiceName, Spec, Unit, Volume, VolumeSource};
+use icefield_spec::{Bytes, Millis, Name, Quota, Rules, Run, Service, ServiceName, Spec, Unit, Volume, VolumeSource};
 
 use super::budget::exceeded_budgets;
 use crate::State;
@@ -27,23 +27,24 @@ pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
 }
 
-/// Denies a deployer of `namespaces` a session in a privileged service or job, unless the deployer could have declared it.
+/// Denies a deployer of `namespaces` a session in a service or job that reaches into its node, unless the deployer could have declared it.
 ///
 /// # Errors
 /// The response to send.
 pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
-    let quota = name.namespace().and_then(|own| state.spec.as_ref()?.namespaces.get(own));
-    if namespaces.is_empty() || quota.is_some_and(|quota| quota.privileged) {
+    if namespaces.is_empty() {
         return Ok(());
     }
+    let quota = state.spec.as_deref().map(|spec| quota_of(spec, name)).unwrap_or_default();
     // The agent may still run the revision before the placed one.
     let of_service = state.services.get(name).into_iter().flat_map(|record| record.units.values());
     let of_job = state.jobs.get(name).into_iter().flat_map(|record| record.units.values());
-    if of_service.chain(of_job).all(|planned| planned.unit.privileges().is_empty()) {
-        return Ok(());
+    match of_service.chain(of_job).flat_map(|planned| missing_host_grants(&quota, &planned.unit)).next() {
+        Some(what) => {
+            Err(ErrorBody::new(ErrorCode::Forbidden, format!("cannot open a session: a revision of {name} {what}")))
+        }
+        None => Ok(()),
     }
-    let message = format!("a revision of {name} is privileged, so a session needs namespace(privileged = True)");
-    Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
 /// Denies a deployer of `namespaces` a rollback to a revision that needs a grant which the namespace no longer has.
@@ -65,7 +66,7 @@ pub fn check_rollback(
         _ => None,
     };
     let Some(planned) = target.and_then(|revision| record.units.get(&revision)) else { return Ok(()) };
-    match missing_grants(spec, service, &Rules::default(), &planned.unit, &gateway_ports(spec)).first() {
+    match missing_grants(spec, service, &Rules::default(), &planned.unit).first() {
         Some(what) => Err(ErrorBody::new(ErrorCode::Forbidden, format!("that revision of {service} {what}"))),
         None => Ok(()),
     }
@@ -97,13 +98,10 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
             found.push(format!("service {name} uses promql(), which needs namespace(prometheus = True)"));
         }
     }
-    let gateway_ports = gateway_ports(after);
     for (kind, name, (rules, unit), before) in services.chain(jobs) {
         if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
             found.extend(
-                missing_grants(after, name, rules, unit, &gateway_ports)
-                    .into_iter()
-                    .map(|what| format!("{kind} {name} {what}")),
+                missing_grants(after, name, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")),
             );
         }
         let before = before.map(|(rules, _)| rules);
@@ -175,27 +173,36 @@ fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
     Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
 }
 
-/// Returns the fixed ports of the gateways without a namespace.
-fn gateway_ports(spec: &Spec) -> BTreeSet<u16> {
-    let gateways = spec.services.values().filter(|service| service.gateway.is_some() && service.namespace.is_none());
-    gateways.flat_map(|service| service.unit.ports.values()).filter_map(|port| port.number()).collect()
+fn quota_of(spec: &Spec, name: &ServiceName) -> Quota {
+    name.namespace().and_then(|own| spec.namespaces.get(own)).cloned().unwrap_or_default()
 }
 
-/// Lists the privileges that a service or job requests but its namespace has not been granted.
-fn missing_grants(
-    spec: &Spec,
-    name: &ServiceName,
-    rules: &Rules,
-    unit: &Unit,
-    gateway_ports: &BTreeSet<u16>,
-) -> Vec<String> {
-    let quota = name.namespace().and_then(|own| spec.namespaces.get(own)).cloned().unwrap_or_default();
+/// Lists the ways in which the processes of `unit` would leave the sandbox without a grant.
+fn missing_host_grants(quota: &Quota, unit: &Unit) -> Vec<String> {
     let mut missing = Vec::new();
     if let Some(privilege) = unit.privileges().first()
         && !quota.privileged
     {
         missing.push(format!("has the {privilege}, which needs namespace(privileged = True)"));
     }
+    if !unit.run.is_sandboxed() && !quota.host_processes {
+        let instead = match unit.run {
+            Run::Nix { .. } => "write container(nix(…))",
+            Run::Gateway {} => "declare routes for the shared gateway",
+            _ => "run it with container()",
+        };
+        missing.push(format!("is a host process, which needs namespace(host_processes = True); or {instead}"));
+    }
+    if unit.run.containers().any(|container| container.host_network) && !quota.host_network {
+        missing.push("uses the node's network, which needs namespace(host_network = True)".into());
+    }
+    missing
+}
+
+/// Lists the privileges that a service or job requests but its namespace has not been granted.
+fn missing_grants(spec: &Spec, name: &ServiceName, rules: &Rules, unit: &Unit) -> Vec<String> {
+    let quota = quota_of(spec, name);
+    let mut missing = missing_host_grants(&quota, unit);
     // A terminating replica keeps its ports and memory, which the leader has already given to others.
     if unit.drain.get().saturating_add(unit.stop_grace.get()) > MAX_SHUTDOWN.get() && !quota.privileged {
         missing.push(format!(
@@ -210,11 +217,11 @@ fn missing_grants(
                 .into(),
         );
     }
-    // Whoever listens on port 80 or 443 can obtain a certificate for any host name that points to the node.
+    // Any port may be that of a daemon or of another team's service, and is free while they restart.
     for port in unit.host_ports().values().filter_map(|port| port.number()) {
-        if (port < 1024 || gateway_ports.contains(&port)) && !quota.ports.contains(&port) {
+        if !quota.ports.contains(&port) {
             missing.push(format!(
-                "uses the node's port {port}, which needs namespace(ports = [{port}]); for HTTP, declare routes instead"
+                "uses the node's port {port}, which needs namespace(ports = [{port}]); for HTTP declare routes instead, or else use dynamic()"
             ));
         }
     }
@@ -247,16 +254,21 @@ fn new_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Itera
 
 #[cfg(test)]
 mod tests {
-    use icefield_spec::{Affinity, MemoryLimit, Quota, SecretVersion};
+    use icefield_spec::{Affinity, Container, Image, MemoryLimit, Port, Publish, SecretVersion};
 
     use super::*;
     use crate::state::sample::{Sample, name, service, spec};
+
+    /// The sample's services are host processes.
+    fn trusted() -> Quota {
+        Quota { host_processes: true, ..Quota::default() }
+    }
 
     /// Returns a spec with "shop/web", "shop/api", "bank/vault" and "log". "shop/web" has these `anti_affinity` rules.
     fn declared(anti_affinity: &[&str]) -> Spec {
         let mut spec = spec(&["n1"], &[("log", "a", 1)]);
         for (text, namespace) in [("shop/web", "shop"), ("shop/api", "shop"), ("bank/vault", "bank")] {
-            spec.namespaces.entry(name(namespace)).or_default();
+            spec.namespaces.insert(name(namespace), trusted());
             let mut service = service("a", 1);
             service.namespace = Some(name(namespace));
             spec.services.insert(name(text), service);
@@ -267,20 +279,60 @@ mod tests {
     }
 
     #[test]
+    fn each_way_out_of_the_sandbox_needs_its_own_grant() {
+        let boxed = Container::new(Image::Registry("a".into()));
+        let publishing =
+            |port| Container { publish: [(name("p"), Publish { port, loopback: true })].into(), ..boxed.clone() };
+        let unit = |container| {
+            let ports = [(name("p"), Port::Dynamic)].into();
+            Unit { run: Run::Container(Box::new(container)), ports, ..crate::state::sample::unit("1") }
+        };
+        let found = |quota: &Quota, unit: &Unit| {
+            let mut spec = declared(&[]);
+            spec.namespaces.insert(name("shop"), quota.clone());
+            missing_grants(&spec, &name("shop/web"), &Rules::default(), unit)
+        };
+        assert_eq!(found(&Quota::default(), &unit(publishing(None))), [""; 0]);
+        let cases = [
+            ("host_processes = True", trusted(), crate::state::sample::unit("1")),
+            (
+                "host_network = True",
+                Quota { host_network: true, ..Quota::default() },
+                unit(Container { host_network: true, ..boxed.clone() }),
+            ),
+            ("ports = [7722]", Quota { ports: [7722].into(), ..Quota::default() }, unit(publishing(Some(7722)))),
+        ];
+        for (needed, _, unit) in &cases {
+            for (granted, quota, _) in &cases {
+                let missing = found(quota, unit);
+                assert_eq!(missing.len(), usize::from(granted != needed), "{granted}: {missing:?}");
+                assert!(missing.iter().all(|reason| reason.contains(needed)), "{missing:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_session_does_not_enter_a_host_process_of_an_operator() {
+        let mut spec = declared(&[]);
+        spec.namespaces.insert(name("shop"), Quota::default());
+        let state = Sample::with(&["n1"], &spec).state;
+        let refusal = check_session(&state, &name("shop/web"), &[name("shop")].into()).unwrap_err();
+        assert!(refusal.message.contains("host_processes"), "{refusal:?}");
+        check_session(&state, &name("shop/web"), &BTreeSet::new()).unwrap();
+        check_session(&state, &name("bank/vault"), &[name("bank")].into()).unwrap();
+    }
+
+    #[test]
     fn a_memory_limit_does_not_escape_a_quota() {
         let mut unit = crate::state::sample::unit("1");
-        let quota = Quota { memory: Some(Bytes::new(1 << 40)), ..Quota::default() };
+        let quota = Quota { memory: Some(Bytes::new(1 << 40)), ..trusted() };
         let mut spec = declared(&[]);
         spec.namespaces.insert(name("shop"), quota);
         let above = MemoryLimit::AtMost(Bytes::new(unit.memory.get() + 1));
         for (limit, violations) in [(MemoryLimit::AtMost(unit.memory), 0), (above, 1), (MemoryLimit::Unlimited, 1)] {
             unit.memory_limit = Some(limit);
-            assert_eq!(
-                missing_grants(&spec, &name("shop/web"), &Rules::default(), &unit, &BTreeSet::new()).len(),
-                violations,
-                "{limit}"
-            );
-            assert!(missing_grants(&spec, &name("bank/vault"), &Rules::default(), &unit, &BTreeSet::new()).is_empty());
+            assert_eq!(missing_grants(&spec, &name("shop/web"), &Rules::default(), &unit).len(), violations, "{limit}");
+            assert!(missing_grants(&spec, &name("bank/vault"), &Rules::default(), &unit).is_empty());
         }
     }
 
@@ -335,7 +387,7 @@ mod tests {
         let declared = |replicas| {
             let mut spec = spec(&["n1"], &[("shop/web", "a", replicas)]);
             spec.services.get_mut("shop/web").unwrap().namespace = Some(name("shop"));
-            spec.namespaces.insert(name("shop"), Quota { replicas: Some(50), ..Quota::default() });
+            spec.namespaces.insert(name("shop"), Quota { replicas: Some(50), ..trusted() });
             spec
         };
         let shop = BTreeSet::from([name("shop")]);

@@ -148,6 +148,8 @@ EnvironmentFile=-{first_start}
 ExecStart={command}
 Restart=always
 RestartSec=1s
+# This keeps its ports from other users while it restarts.
+FileDescriptorStoreMax=8
 {settings}
 [Install]
 WantedBy=multi-user.target

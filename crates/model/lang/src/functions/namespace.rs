@@ -1,6 +1,6 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Quota, Service, VolumeSource};
+use icefield_spec::{Egress, EgressRule, Quota, Service, VolumeSource};
 
 use super::resource::resources;
 use super::{Function, Outcome};
@@ -40,10 +40,24 @@ pub(crate) static NAMESPACE: Function = Function {
                 "The host names that the namespace's services may route on the shared gateway. \"*.\" matches one label.",
             ),
             optional(
-                "ports",
-                "[25]",
-                "[]",
-                "The node ports below 1024, or of the fleet's gateways, that the namespace's deployers may use.",
+                "egress",
+                "[\"internet\", \"10.0.0.5:5432\"]",
+                "[\"internet\"]",
+                "What the namespace may connect to outside the cluster network: \"internet\", \"nodes\", or IPv4 addresses and \
+                 networks, each with an optional :PORT.",
+            ),
+            optional("ports", "[25]", "[]", "The fixed ports of nodes that the namespace's deployers may use."),
+            optional(
+                "host_processes",
+                "True",
+                "False",
+                "Lets the namespace's deployers run exec(), nix() and gateways without a sandbox. This trusts them with the nodes.",
+            ),
+            optional(
+                "host_network",
+                "True",
+                "False",
+                "Lets the namespace's deployers run containers on the network of a node. This trusts them with the nodes.",
             ),
             optional(
                 "privileged",
@@ -74,6 +88,13 @@ pub(crate) static NAMESPACE: Function = Function {
             volumes: call.field("volumes", |arg| arg.items(network_volume)).into_iter().flatten().collect(),
             domains: call.field("domains", |arg| arg.items(super::route::host)).into_iter().flatten().collect(),
             ports: call.field("ports", |arg| arg.items(port_number)).into_iter().flatten().collect(),
+            egress: call
+                .field("egress", |arg| arg.items(egress_rule))
+                .map(BTreeSet::from_iter)
+                .map(Egress)
+                .unwrap_or_default(),
+            host_processes: call.field_or("host_processes", false, |arg| arg.flag()),
+            host_network: call.field_or("host_network", false, |arg| arg.flag()),
             privileged: call.field_or("privileged", false, |arg| arg.flag()),
             prometheus: call.field_or("prometheus", false, |arg| arg.flag()),
             team: None,
@@ -82,6 +103,13 @@ pub(crate) static NAMESPACE: Function = Function {
         Outcome::Nothing
     },
 };
+
+fn egress_rule(arg: &Arg<'_, '_>) -> Option<EgressRule> {
+    match arg.text()?.parse::<EgressRule>() {
+        Ok(rule) => Some(rule),
+        Err(error) => arg.reject(error.to_string(), "write it like \"10.0.0.0/24\" or \"10.0.0.5:5432\"".to_owned()),
+    }
+}
 
 fn port_number(arg: &Arg<'_, '_>) -> Option<u16> {
     arg.integer(1, u16::MAX.into())

@@ -43,7 +43,8 @@ pub(crate) static EXEC: Function = Function {
 pub(crate) static NIX: Function = Function {
     doc: FunctionDoc {
         name: "nix",
-        summary: "Runs a program that Nix builds.",
+        summary: "Runs a program that Nix builds. In a team's stack it runs as a container of its closure, unless the team has \
+                  namespace(host_processes = True).",
         parameters: &[
             positional(
                 "package",

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use icefield_spec::{
-    Autosize, BindMount, Bytes, Cpu, Health, MemoryLimit, Name, NixosContainer, Port, ProcessSettings, RestartPolicy,
-    Run, Stop, SystemUser, Unit,
+    Autosize, BindMount, Bytes, Container, Cpu, Health, Image, MemoryLimit, Name, NixosContainer, Port,
+    ProcessSettings, RestartPolicy, Run, Stop, SystemUser, Unit,
 };
 
 use super::auto;
@@ -103,7 +103,12 @@ pub(super) const STOP_GRACE: ParameterDoc =
 pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
     // A harmless command replaces a missing or invalid one, so that the other arguments can be checked.
     let nothing = Run::Exec { command: vec!["true".into()] };
-    let run = call.field_or("run", nothing, run);
+    let run = match call.field_or("run", nothing, run) {
+        Run::Nix { package, command, .. } if call.session.team.is_some_and(|team| !team.may_run_host_processes()) => {
+            Run::Container(Box::new(Container { command, init: true, ..Container::new(Image::Nix { nix: package }) }))
+        }
+        other => other,
+    };
     let (memory, stop_grace) = match &run {
         Run::Microvm(machine) if machine.persistent => {
             (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE)

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Bytes, Cpu, Name, VolumeSource};
+use crate::{Amount, Bytes, Cpu, Egress, Name, VolumeSource};
 
 /// The limits of a namespace. Amounts are totals over all placed replicas of its services and jobs. An absent amount
 /// means no limit.
@@ -37,10 +37,19 @@ pub struct Quota {
     /// The host names that its services may route on the shared gateway. `*.` matches one label. Environments do not inherit them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub domains: BTreeSet<String>,
-    /// The node ports below 1024, or of the fleet's gateways, that its deployers may use.
+    /// The fixed ports of nodes that its deployers may use.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<u16>,
-    /// True if its deployers may use NixOS modules, and the users, groups and capabilities that nodes allow.
+    /// The destinations outside the cluster network that its sandboxes, builds and log sinks may connect to.
+    #[serde(skip_serializing_if = "Egress::is_default")]
+    pub egress: Egress,
+    /// True if its deployers may run workloads without a sandbox. This trusts them with the nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub host_processes: bool,
+    /// True if its deployers may run containers on the network of a node. This trusts them with the nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub host_network: bool,
+    /// True if its deployers may use the users, groups and capabilities that nodes allow.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
     /// True if its services may run PromQL queries, which can read the metrics of all namespaces.

@@ -4,6 +4,7 @@ pub(crate) mod acme;
 pub(crate) mod cluster_network;
 pub(crate) mod demand_report;
 pub(crate) mod discovery;
+pub(crate) mod egress;
 pub(crate) mod floating_ip;
 pub(crate) mod gateway;
 pub(crate) mod gateway_report;

@@ -119,9 +119,6 @@ impl AgentLoop {
                 run.process = None;
                 self.collector.state().record_exit(&id, &outcome);
                 self.state.on_event(&id, Event::Exited { exit_reason: outcome.to_string(), exit }, now);
-                if matches!(outcome, Outcome::TookPort { .. }) {
-                    self.state.delay_restart(&id, now + self.config.timings.port_hijack_delay);
-                }
                 // Another replica may wait for its volumes or ports.
                 self.request_missing();
                 self.update_log_sinks();

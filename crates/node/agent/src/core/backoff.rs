@@ -12,8 +12,6 @@ pub struct Timings {
     pub min_uptime: Duration,
     /// A replica that was healthy for this long has its failure count reset.
     pub reset_backoff_after: Duration,
-    /// The restart delay of a replica that hijacked another one's port, so that the owner can bind it first.
-    pub port_hijack_delay: Duration,
     /// The debounce interval for config file updates.
     pub file_debounce: Duration,
     /// The time after applying a generation from which a crash is no longer blamed on it.
@@ -36,7 +34,6 @@ impl Default for Timings {
             healthy_after: Duration::from_millis(500),
             min_uptime: Duration::from_secs(10),
             reset_backoff_after: Duration::from_secs(2),
-            port_hijack_delay: Duration::from_secs(60),
             file_debounce: Duration::from_millis(500),
             stable_after: Duration::from_secs(10),
             wait_for_newer: Duration::from_secs(10),

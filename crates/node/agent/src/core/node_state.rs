@@ -83,13 +83,6 @@ impl NodeState {
         }
     }
 
-    /// Delays the restart of a failed replica until at least `until`.
-    pub(crate) fn delay_restart(&mut self, id: &ReplicaId, until: Moment) {
-        if let Some(Phase::Down { due: Some(due), .. }) = self.replicas.get_mut(id).map(|replica| &mut replica.phase) {
-            *due = until.max(*due);
-        }
-    }
-
     /// Sets or clears a message about a running replica.
     pub(crate) fn set_message(&mut self, id: &ReplicaId, message: Option<String>) {
         match message {

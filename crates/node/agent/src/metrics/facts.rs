@@ -85,7 +85,7 @@ impl MetricsState {
         let code = match outcome {
             Outcome::Exited { code, .. } => *code,
             Outcome::Signalled { signal } => 128 + signal,
-            Outcome::OutOfMemory { .. } | Outcome::Fenced | Outcome::TookPort { .. } => KILLED,
+            Outcome::OutOfMemory { .. } | Outcome::Fenced => KILLED,
             Outcome::NotStarted { .. } | Outcome::Failed { .. } | Outcome::Unknown { .. } => return,
         };
         if let Some(replica) = self.replicas.get_mut(id) {

@@ -16,7 +16,6 @@ use icefield_runtime::network::Attachment;
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, ServiceName};
 use parking_lot::RwLock;
-use rustix::net::SocketType;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
@@ -27,7 +26,6 @@ use crate::agent_loop::AgentEvent;
 use crate::discovery::ReadyEndpoints;
 use crate::mesh::MeshTargets;
 use crate::nftables::TableWatcher;
-use crate::replica::reclaim_agent_address;
 
 /// The interval at which everything is applied again: other programs may change rules and routes, and wireguard-go may die.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -186,15 +184,6 @@ impl NetworkReconciler {
         // Without root, the agent is outside of the cluster network.
         if namespace.is_none() {
             applied.probed.send_replace(Some((Arc::clone(network), report.mtu as usize)));
-        }
-        if applied.status.peer_error.is_some() && namespace.is_none() {
-            // The port is free while the node has no peers.
-            reclaim_agent_address(
-                &self.dirs,
-                (Ipv4Addr::UNSPECIFIED, ClusterNetwork::WIREGUARD_PORT).into(),
-                SocketType::DGRAM,
-            )
-            .await;
         }
         if report.inbound_endpoints != applied.inbound_endpoints {
             applied.inbound_endpoints.clone_from(&report.inbound_endpoints);

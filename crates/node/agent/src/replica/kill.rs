@@ -3,12 +3,10 @@ use std::time::{Duration, Instant};
 
 use icefield_cgroup::{Cgroups, OrphanProcesses};
 use icefield_plan::ReplicaId;
-use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::data::{DataDir, ReplicaDir, private};
+use icefield_runtime::data::{DataDir, ReplicaDir, private, record};
 use icefield_runtime::driver::shut_down_drivers;
-use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord};
+use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
 use icefield_runtime::process::{Process, RunLock, kill_session, lock_holder, signal_group};
-use icefield_runtime::time::unix_time;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
@@ -58,14 +56,14 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
 }
 
 /// A replica that is being killed.
-pub(super) struct KilledReplica {
-    pub(super) id: ReplicaId,
+struct KilledReplica {
+    id: ReplicaId,
     dirs: ReplicaDir,
-    pub(super) spec: Option<LaunchSpec>,
+    spec: Option<LaunchSpec>,
 }
 
 impl KilledReplica {
-    pub(super) fn open(id: ReplicaId, dirs: ReplicaDir) -> Self {
+    fn open(id: ReplicaId, dirs: ReplicaDir) -> Self {
         let spec = record::read(&dirs.run()).unwrap_or_else(|error| {
             tracing::warn!(replica = %id, %error, "ignoring an unreadable state file");
             None
@@ -74,34 +72,9 @@ impl KilledReplica {
     }
 
     /// Returns the replica's main process.
-    pub(super) fn process(&self) -> Option<Process> {
+    fn process(&self) -> Option<Process> {
         let record: ProcessRecord = record::read_or_warn(&self.dirs.process())?;
         Some(record.process)
-    }
-
-    /// Returns the PID of the replica's supervisor, if one is running.
-    pub(super) fn supervisor(&self) -> Option<u32> {
-        lock_holder(&self.dirs.lock()).ok().flatten()
-    }
-
-    /// Like [`Self::kill`], but records as the exit reason that the replica hijacked a port of `owner`.
-    pub(super) fn kill_for_port(&self, port: u16, owner: String) {
-        let Some(spec) = &self.spec else {
-            self.kill();
-            return;
-        };
-        let end = ExitRecord { run: spec.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
-        if let Err(error) = record::write(&self.dirs.exit(), &end, Durability::ThisBoot) {
-            tracing::warn!(replica = %self.id, %error, "cannot record the exit reason");
-        }
-        // Kill the supervisor first, so that it cannot overwrite the exit reason.
-        self.kill_supervisor();
-        self.kill();
-    }
-
-    fn kill_supervisor(&self) -> bool {
-        let pid = self.supervisor().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        pid.is_some_and(|pid| kill_process(pid, Signal::KILL).is_ok())
     }
 
     /// Kills the program, its supervisor and everything that belongs to them. Returns true if any of that was running.
@@ -115,7 +88,9 @@ impl KilledReplica {
             any |= process.is_alive();
             signal_group(&process, Signal::KILL);
         }
-        self.kill_supervisor() || any
+        let supervisor =
+            lock_holder(&self.dirs.lock()).ok().flatten().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
+        supervisor.is_some_and(|pid| kill_process(pid, Signal::KILL).is_ok()) || any
     }
 
     /// Returns the replica's lock once all of its processes are gone. Holding the lock and deleting the launch spec keeps a just-started

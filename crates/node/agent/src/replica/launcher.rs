@@ -25,9 +25,9 @@ use icefield_runtime::time::{Uptime, unix_time};
 use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
+use super::past_attempts;
 use super::paths::ReplicaPaths;
-use super::ports::first_port_in_use;
-use super::{past_attempts, port_hijack};
+use super::ports::{PortUser, first_port_in_use};
 use crate::LogLimits;
 use crate::core::drain;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
@@ -110,7 +110,8 @@ impl Launcher {
         let exec_context = self.exec_context(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports)
         {
-            let error = StartError::retryable(port_hijack::reclaim_port(&self.dirs, id, port, kind));
+            let user = PortUser::find(port, kind).map_or_else(|| "another process".to_owned(), |user| user.to_string());
+            let error = StartError::retryable(format!("port {port} is in use by {user}"));
             return Err(StartError { used_port: Some(port), ..error });
         }
         let secret = secret_variables(&self.dirs, id, unit, &values, &variables).map_err(StartError::retryable)?;

@@ -47,9 +47,9 @@ pub(crate) fn listening_addresses() -> impl Iterator<Item = SocketAddr> {
 /// A process that has bound a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PortUser {
-    pub(super) pid: u32,
+    pid: u32,
     /// The process name.
-    pub(super) name: String,
+    name: String,
 }
 
 impl PortUser {
@@ -79,7 +79,7 @@ impl fmt::Display for PortUser {
 }
 
 /// Binds a socket without listening, so that no client can mistake it for the program.
-pub(super) fn try_bind(address: SocketAddr, kind: SocketType) -> Result<(), Errno> {
+fn try_bind(address: SocketAddr, kind: SocketType) -> Result<(), Errno> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
     if kind == SocketType::STREAM {

@@ -121,7 +121,7 @@ pub(crate) async fn wait_for_exit(
     }
     let outcome = outcome(dirs, spec, process);
     // A supervisor that recorded the exit has also killed any orphans.
-    if matches!(outcome.0, Outcome::Unknown { .. } | Outcome::TookPort { .. }) {
+    if matches!(outcome.0, Outcome::Unknown { .. }) {
         kill_orphans(spec, process).await;
     }
     outcome

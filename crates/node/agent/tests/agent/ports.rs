@@ -1,39 +1,20 @@
 //! Tests that each port belongs to the program that it was given to.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::net::TcpListener;
 
-use icefield_agent::AgentConfig;
 use icefield_api::ReplicaState;
 use icefield_spec::{Port, RestartPolicy, Unit};
 
-use crate::fixture::{Fixture, exec, free_port, name, runs, sh, signal, until};
+use crate::fixture::{Fixture, exec, free_port, name, sh, signal, until};
 use crate::runner::tests;
 
 tests![
     a_port_that_is_in_use_is_named,
     a_replica_waits_for_the_port_of_one_that_is_stopping,
     two_replicas_can_swap_their_ports,
-    a_replica_that_hijacks_the_agents_port_is_killed,
-    a_replica_that_hijacks_another_replicas_port_is_killed,
     the_failure_count_survives_an_agent_restart,
 ];
-
-/// Returns a unit that listens on `port` as soon as nobody else does, and creates the file `taken` then.
-fn listener(port: u16, taken: &Path) -> Unit {
-    let script = "import socket, sys, time\n\
-                  while True:\n\
-                  \x20   s = socket.socket()\n\
-                  \x20   s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)\n\
-                  \x20   try: s.bind(('127.0.0.1', int(sys.argv[1]))); s.listen(); open(sys.argv[2], 'w'); time.sleep(1000)\n\
-                  \x20   except OSError: s.close(); time.sleep(0.005)\n";
-    exec(&["python3", "-c", script, &port.to_string(), taken.to_str().unwrap()])
-}
-
-fn is_used(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_err()
-}
 
 async fn a_port_that_is_in_use_is_named() {
     let fixture = Fixture::running().await;
@@ -91,44 +72,6 @@ async fn two_replicas_can_swap_their_ports() {
     }
     fixture.healthy("api/0").await;
     fixture.healthy("web/0").await;
-}
-
-async fn a_replica_that_hijacks_the_agents_port_is_killed() {
-    let mut fixture = Fixture::new().await;
-    let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let config = |fixture: &Fixture| AgentConfig { listen, ..fixture.config() };
-    fixture.start_with(config(&fixture)).await;
-    fixture.want(1, &[("thief/0", &listener(listen.port(), &fixture.path("taken")))]);
-    let thief = fixture.healthy("thief/0").await;
-    fixture.kill_agent();
-    until("it has the port", || fixture.path("taken").exists()).await;
-    fixture.start_with(config(&fixture)).await;
-    assert_eq!(fixture.api(), listen);
-    let report = fixture.report("thief/0", |report| report.restarts == 1).await;
-    let message = report.message.unwrap();
-    assert!(message.contains(&format!("it had taken port {}, which belongs to the agent", listen.port())), "{message}");
-    assert!(!runs(thief));
-}
-
-async fn a_replica_that_hijacks_another_replicas_port_is_killed() {
-    let fixture = Fixture::running().await;
-    let port = free_port();
-    // It takes a while to listen, so the thief comes first.
-    let mut owner = sh(&format!("sleep 0.2; exec python3 -m http.server -b 127.0.0.1 {port}"));
-    owner.ports = BTreeMap::from([(name("http"), Port::Tcp(port))]);
-    let thief = listener(port, &fixture.path("taken"));
-    let ports = &[("http", port)][..];
-    fixture.want_with_ports(1, &[("shop/0", &owner, ports)]);
-    let first = fixture.healthy("shop/0").await;
-    until("it listens", || is_used(port)).await;
-    fixture.want_with_ports(2, &[("shop/0", &owner, ports), ("thief/0", &thief, &[])]);
-    fixture.healthy("thief/0").await;
-    signal(first, "KILL");
-    let robbed = fixture.report("thief/0", |report| report.restarts > 0).await;
-    assert!(robbed.message.unwrap().contains(&format!("it had taken port {port}, which belongs to shop/0")));
-    fixture.report("shop/0", |report| report.state == ReplicaState::Healthy).await;
-    let report = fixture.report("thief/0", |_| true).await;
-    assert_eq!(report.state, ReplicaState::Failed, "it waits, so that it is not faster the next time");
 }
 
 async fn the_failure_count_survives_an_agent_restart() {

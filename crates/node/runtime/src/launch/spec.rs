@@ -311,8 +311,6 @@ pub enum Outcome {
     OutOfMemory { limit: Option<Bytes> },
     /// The supervisor killed the program because its node could not renew its lease.
     Fenced,
-    /// The agent killed the program because it had taken a port of `owner`.
-    TookPort { port: u16, owner: String },
     /// The program could not be executed.
     NotStarted { message: String },
     /// The container or the virtual machine itself has failed, and not its program.
@@ -364,9 +362,6 @@ impl fmt::Display for Outcome {
             }
             Self::OutOfMemory { limit: Some(limit) } => write!(f, "OOM-killed: out of memory (limit {limit})"),
             Self::Fenced => f.write_str("fenced: the singleton was killed because its node could not renew its lease"),
-            Self::TookPort { port, owner } => {
-                write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
-            }
             Self::NotStarted { message } | Self::Failed { message } | Self::Unknown { message } => f.write_str(message),
         }
     }

@@ -10,9 +10,11 @@
 //! - `hook` runs between the creation of the container's network namespace and the start of its program.
 //! - `check` proves that the machine can run a container.
 //! - `enter` does tasks in a running container, and `one_off` starts another beside it.
+//! - `closure` makes the root of a container without an image.
 //! - `nixos` and `terminal` have what a container with its own systemd needs besides.
 
 mod check;
+mod closure;
 mod enter;
 mod environment;
 mod hook;
@@ -33,7 +35,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use icefield_spec::{Image, Run, Unit};
+use icefield_spec::{Image, Unit};
 use rustix::process::geteuid;
 
 pub use self::enter::container_listeners;
@@ -86,8 +88,8 @@ impl Driver for ContainerDriver {
 
     fn prepare(&self, host: &DriverHost, unit: &Unit, system: &str) -> io::Result<()> {
         let podman = Podman::open(host)?;
-        if matches!(unit.run, Run::Nixos(_)) {
-            return nixos::prepare(host, built_closure(unit, system).map_err(io::Error::other)?);
+        if unit.run.closures().is_some() {
+            closure::prepare(host, built_closure(unit, system).map_err(io::Error::other)?)?;
         }
         for container in unit.run.containers().filter(|container| !matches!(container.image, Image::Nix { .. })) {
             NodeImage::of_container(host, container, system).map_err(io::Error::other)?.load(&podman)?;
@@ -155,9 +157,9 @@ impl Driver for ContainerDriver {
     }
 
     fn prune(&self, host: &DriverHost) {
-        match self {
-            Self::Application => NodeImage::unload_unused(host),
-            Self::Nixos => nixos::remove_unused(host),
+        if *self == Self::Application {
+            NodeImage::unload_unused(host);
+            closure::remove_unused(host);
         }
     }
 

@@ -89,7 +89,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
     let mut root = match &launch.unit.run {
         Run::Nixos(_) => super::nixos::root(host, launch, &mounts.nix_store())?,
         Run::Container(container) => match container.image {
-            Image::Nix { .. } => closure_root(host, launch, container, &podman, &mounts.nix_store())?,
+            Image::Nix { .. } => closure_root(host, launch, container, &mounts.nix_store())?,
             _ => image_root(image.insert(NodeImage::of(host, launch.unit, launch.system)?), launch, container)?,
         },
         _ => return Err(StartError::permanent("the unit is not a container")),
@@ -225,25 +225,30 @@ fn image_root(image: &NodeImage, launch: &Launch<'_>, container: &Container) -> 
     })
 }
 
-/// Returns an empty root with the Nix store in it.
+/// Returns the root of a program that Nix has built.
 fn closure_root(
     host: &DriverHost,
     launch: &Launch<'_>,
     container: &Container,
-    podman: &Podman,
     store: &Path,
 ) -> Result<Root, StartError> {
-    let closure = built_closure(launch.unit, launch.system)?.as_str();
-    let on_node = PathBuf::from(host.nix.physical_path(closure));
+    /// Programs from nixpkgs expect the system's CA certificates here.
+    const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+    let closure = built_closure(launch.unit, launch.system)?;
     let mut arguments = ImageSettings::default().arguments(launch, container)?;
     if arguments[0].contains('/') {
-        arguments[0] = text(&Path::new(closure).join(&arguments[0]));
+        arguments[0] = text(&Path::new(closure.as_str()).join(&arguments[0]));
     }
-    let mut options = vec![bind(store, host.nix.store_directory(), "ro")];
-    options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
-    options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
-    let image = empty_root(podman);
-    Ok(Root { image, arguments, options, stop_signal: StopSignal::Term, closure: Some(on_node) })
+    let mut root = super::closure::root(host, closure, store, arguments)?;
+    root.options.extend((!launch.variables.contains_key("PATH")).then(|| format!("--env=PATH={closure}/bin")));
+    root.options.extend((!container.tmpfs.contains("/tmp")).then(|| "--tmpfs=/tmp:mode=1777".to_owned()));
+    let mut declared = container.mounts.keys().chain(launch.unit.files.keys());
+    if !declared.any(|path| Path::new(CA_BUNDLE).starts_with(path))
+        && let Ok(bundle) = std::fs::canonicalize(CA_BUNDLE)
+    {
+        root.options.push(bind(&bundle, CA_BUNDLE, "ro"));
+    }
+    Ok(root)
 }
 
 pub(super) fn bind(from: &Path, to: &str, how: &str) -> String {

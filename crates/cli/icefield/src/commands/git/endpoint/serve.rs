@@ -12,7 +12,7 @@ use icefield_command::CommandError;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
 use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, run_sync_loop, serve_https, serve_socket, serve_ssh};
 use icefield_listen::Security;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 
 use super::options::EndpointArgs;
@@ -113,8 +113,11 @@ async fn start(
     keyring: Option<&Keyring>,
 ) -> Result<JoinSet<()>, CommandError> {
     let listen = async |address: SocketAddr| {
-        let listener =
-            if keyring.is_some() { TcpListener::bind(address).await } else { icefield_dev_cluster::listen(address) };
+        let listener = if keyring.is_some() {
+            icefield_listen::bind_reserved(address)
+        } else {
+            icefield_dev_cluster::listen(address)
+        };
         listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
     };
     let mut tasks = JoinSet::new();
