@@ -172,7 +172,7 @@ let
       }
       {
         after = [ "icefield-server.service" ];
-        path = with pkgs; [ bash bubblewrap config.nix.package git-lfs gitMinimal iproute2 slirp4netns util-linux ] ++ containerTools;
+        path = with pkgs; [ bash bubblewrap config.nix.package git-lfs gitMinimal nftables slirp4netns util-linux ] ++ containerTools;
         serviceConfig = {
           # An OOM kill of a build must not stop the endpoint.
           OOMPolicy = "continue";

@@ -198,7 +198,7 @@ fn sessions_require_deploy_permission_and_are_audited() {
 cluster("prod")
 node("n1", cpu = 4, memory = "2GiB")
 for team in ["shop", "bank"]:
-    namespace(team)
+    namespace(team, host_processes = True)
     service("web", namespace = team, cpu = "10m", memory = "64MiB", run = exec(["sleep", "1000"]))
 "#;
     let mut cluster = SecureCluster::start();

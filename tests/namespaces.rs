@@ -14,7 +14,7 @@ const SERVICES: &str = r#"
 cluster("prod")
 node("n1", cpu = 4, memory = "2GiB")
 for team in ["shop", "bank"]:
-    namespace(team)
+    namespace(team, host_processes = True)
     service("db", namespace = team, cpu = "10m", memory = "16MiB", ports = {"sql": dynamic()},
         run = exec(["sh", "-c", "echo db of " + team + "; exec sleep 1000"]))
     service("web", namespace = team, cpu = "10m", memory = "16MiB", uses = ["db"], after = ["db"],

@@ -19,7 +19,7 @@ const FILE: &str = r#"
 cluster("shop")
 for name in ["n1", "n2"]:
     node(name, cpu = 2, memory = "1GiB")
-namespace("front")
+namespace("front", host_processes = True)
 namespace("back")
 def sleeper(name, namespace, greeting, priority = 0):
     service(name, namespace = namespace, replicas = 1, cpu = "10m", memory = "16MiB", priority = priority,

@@ -37,7 +37,7 @@ fn a_tenant_runs_a_split_circuit_within_its_quota() {
     let fleet = r#"cluster("lab")
 node("n1", cpu = 4, memory = "2GiB")
 node("n2", cpu = 4, memory = "2GiB")
-namespace("physics", memory = "600MiB")"#;
+namespace("physics", memory = "600MiB", host_processes = True)"#;
     let file = cluster.environment.write("icefield.star", fleet);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     cluster.join(&["n1", "n2"]);

@@ -127,7 +127,7 @@ impl Fleet {
         let bucket = self.s3.bucket_url();
         let target = format!("s3_target('{bucket}', access_key = secret('s3-id'), secret_key = secret('s3-key'))");
         let mut file = format!("cluster('acceptance', backup = backup(target = {target}))\n");
-        file.push_str("namespace('shop', ports = [80])\n");
+        file.push_str("namespace('shop', host_processes = True, ports = [80])\n");
         writeln!(file, "telemetry(alerts = [webhook('{webhook}')])").unwrap();
         for name in self.machines.keys() {
             writeln!(file, "node('{name}', labels = {{'site': 'rack'}})").unwrap();

@@ -14,13 +14,15 @@ use crate::common::{TestEnvironment, get};
 const STARLARK: &str =
     "service(\"web\", run = nix(nix_file(\"web.nix\"), [\"web\"]), update = rolling(healthy_for = \"0s\"))";
 
-/// Commits a service whose build runs `script` first. Its program prints its own path.
+/// Commits a service whose build runs `script` first. Its program prints its own path, and what it sees of the node.
 fn commit_build(pusher: &Pusher, script: &str) {
     let package = format!(
         r#"derivation {{ name = "web"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-ec" ''
             PATH=/usr/bin:/bin
             {script}
-            mkdir -p $out/bin; printf '#!/bin/sh\nls %s; exec sleep 1000' $out/bin/web > $out/bin/web; chmod +x $out/bin/web
+            mkdir -p $out/bin; cp /bin/busybox $out/bin/sh
+            printf '#!%s/bin/sh\necho %s/bin/w*; echo %s/../*; test -e /usr || echo alone; exec sleep 1000' $out $out $out > $out/bin/web
+            chmod +x $out/bin/web
         '' ]; }}"#
     );
     pusher.commit(&[("icefield.star", STARLARK), ("web.nix", &package)]);
@@ -46,7 +48,7 @@ fn is_running(word: &str) -> bool {
 
 #[test]
 fn nix_builds_in_a_sandbox_within_its_limits() {
-    require::program("nix");
+    require::programs(&["nix", "podman", "/bin/busybox"]);
     let environment = with_nix();
     let mut anna = Pusher::new(&environment, "anna");
     let limits = "build_memory = \"300MiB\", build_disk = \"100MiB\", build_processes = 150";
@@ -58,6 +60,8 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
         program.starts_with(&environment.path("store").display().to_string()),
         "it finds itself under its new name: {program}"
     );
+    assert!(program.contains("/bin/web\n") && program.ends_with("\nalone\n"), "it runs in a container: {program}");
+    assert!(!program.contains(".drv"), "it sees only its closure: {program}");
     let good = anna.branch("shop", "main");
 
     let token = cluster.directory().join("token");

@@ -12,6 +12,9 @@ use super::{assert_has, declaring};
 use crate::common::git::Pusher;
 use crate::common::secure::{SecureCluster, wait_for};
 
+/// The grant that the services of [`declaring`] need.
+const TRUSTED_SHOP: &str = "namespace('shop', host_processes = True)\n";
+
 /// Starts a cluster with one server and one node. `more` are further lines of the fleet's file.
 fn cluster(more: &str) -> SecureCluster {
     let mut cluster = SecureCluster::start();
@@ -92,7 +95,10 @@ fn keys_are_accepted_immediately_after_a_ca_rotation() {
 
 #[test]
 fn teams_are_isolated_from_each_other() {
-    let mut cluster = cluster("namespace(\"shop\", replicas = 2)\npush(repositories = 1, storage = \"100KiB\")\n");
+    let mut cluster = cluster(
+        "namespace('shop', replicas = 2, host_processes = True); namespace('shop-eu', host_processes = True)\n\
+         push(repositories = 1, storage = '100KiB')\n",
+    );
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, annas) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
     let (bert, _) = user(&cluster, "bert", &["--role", "deployer", "--namespace", "shop-eu"], port);
@@ -154,7 +160,7 @@ fn teams_are_isolated_from_each_other() {
 
 #[test]
 fn a_push_whose_endpoint_dies_is_rolled_back() {
-    let mut cluster = cluster("");
+    let mut cluster = cluster(TRUSTED_SHOP);
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
     let good = anna.commit(&[("icefield.star", &declaring("good"))]);
@@ -179,7 +185,7 @@ fn a_push_whose_endpoint_dies_is_rolled_back() {
 
 #[test]
 fn a_push_survives_the_loss_of_its_server() {
-    let mut cluster = cluster("");
+    let mut cluster = cluster(TRUSTED_SHOP);
     for server in ["s2", "s3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(server, &["--join", &cluster.url("s1"), "--token", &token]);
@@ -249,7 +255,7 @@ fn a_push_survives_the_loss_of_its_server() {
 fn the_system_sshd_forwards_users_by_their_keys() {
     require::root();
     require::program("sshd");
-    let mut cluster = cluster("");
+    let mut cluster = cluster(TRUSTED_SHOP);
     endpoint(&mut cluster, "s1");
     let address = cluster.address("sshd");
     let (anna, _) = user(
@@ -286,21 +292,16 @@ fn the_system_sshd_forwards_users_by_their_keys() {
 }
 
 #[test]
-fn a_build_reaches_neither_the_servers_own_ports_nor_a_clouds_metadata() {
+fn a_build_reaches_neither_the_server_nor_private_networks_nor_a_clouds_metadata() {
     let mut cluster = cluster("");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
     let private = TcpListener::bind("127.0.0.1:0").unwrap();
     private.set_nonblocking(true).unwrap();
-    for (host, reason) in [
-        ("127.0.0.1", "refused"),
-        ("10.0.2.2", "unreachable"),
-        ("169.254.169.254", "No route to host"),
-        ("168.63.129.16", "No route to host"),
-    ] {
+    for host in ["127.0.0.1", "10.0.2.2", "169.254.169.254", "168.63.129.16", "10.65.0.2", "192.168.0.1"] {
         let url = format!("http://{host}:{}/x", private.local_addr().unwrap().port());
         anna.commit(&[("icefield.star", &format!("service(\"web\", run = exec([\"x\"], package = fetch({url:?})))"))]);
-        anna.refused("shop", "main", reason);
+        anna.refused("shop", "main", "refused");
     }
     assert!(private.accept().is_err());
 }

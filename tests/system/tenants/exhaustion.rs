@@ -73,14 +73,14 @@ fn a_replica_that_overfills_its_volume_is_reported_and_stopped_before_the_disk_i
 
 #[test]
 fn packages_have_a_quota() {
-    let fleet = Fleet::start(r#"namespace("shop", packages = "512KiB")"#);
+    let fleet = Fleet::start(r#"trusted("shop", packages = "512KiB")"#);
     fleet.assert_rejected(r#"boxed("web")"#, "your quota is 512KiB");
     fleet.apply("bank", r#"boxed("web", replicas = 0)"#);
 }
 
 #[test]
 fn an_environment_does_not_become_a_team_without_a_quota() {
-    let fleet = Fleet::start(r#"namespace("shop", replicas = 1)"#);
+    let fleet = Fleet::start(r#"trusted("shop", replicas = 1)"#);
     fleet.submit(r#"program("web")"#);
     let outcome = fleet.run("shop", &["apply", "-s", "shop-x", "team.star", "--yes"]);
     assert_ne!(outcome.code, Some(0), "{outcome:#?}");
@@ -125,7 +125,7 @@ fn terminating_replicas_do_not_pile_up() {
 
 #[test]
 fn a_tenant_cannot_move_anothers_service_into_the_fleets_stack() {
-    let fleet = Fleet::start(r#"namespace("bank")"#);
+    let fleet = Fleet::start(r#"trusted("bank")"#);
     fleet.apply("bank", r#"program("db", replicas = 0)"#);
     let mut spec = fleet.spec("bank");
     spec["declared_by"] = json!({});

@@ -107,7 +107,7 @@ fn pointers(value: &Value, at: &str) -> Vec<String> {
 }
 
 fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
-    let mut fleet = Fleet::start(r#"namespace("shop", replicas = 8)"#);
+    let mut fleet = Fleet::start(r#"trusted("shop", replicas = 8)"#);
     fleet.apply("bank", r#"program("db", volumes = {"data": volume()})"#);
     let of_bank = fleet.volume("bank/db/0").join("rows");
     fs::write(&of_bank, CANARY).unwrap();

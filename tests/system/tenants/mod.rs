@@ -7,6 +7,7 @@ mod network;
 mod node;
 mod reads;
 mod routes;
+mod sandbox;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,6 +31,12 @@ def program(name, script = "true", **more):
 def boxed(name, script = "true", **more):
     run = container(archive("image.tar"), ["sh", "-c", script + "; exec sleep 9999"], init = True)
     service(name, run = run, update = rolling(healthy_for = "100ms"), **more)
+"#;
+
+/// Declares a team that may run `program`s. The nodes must still hold against such a team, as far as they can.
+const TRUSTED: &str = r#"
+def trusted(name, ports = [], **more):
+    namespace(name, host_processes = True, ports = ports + [5353, 6379, 6380, 8081, 8200, 8300, 9001, 9002, 9003], **more)
 "#;
 
 /// A server, and a node with its own network whose agent runs as root.
@@ -76,9 +83,12 @@ impl Fleet {
         Hosts::address(Self::NODE)
     }
 
-    /// Applies the fleet's stack as an admin.
+    /// Applies the fleet's stack as an admin. The teams that `more` does not declare are [`TRUSTED`].
     fn declare(&self, more: &str) {
-        let text = format!("cluster(\"c\")\nnode(\"n1\", cpu = 8, memory = \"8GiB\")\n{PRELUDE}{more}\n");
+        let mut text = format!("cluster(\"c\")\nnode(\"n1\", cpu = 8, memory = \"8GiB\")\n{PRELUDE}{TRUSTED}{more}\n");
+        for team in self.tokens.keys().filter(|team| !more.contains(&format!("({team:?}"))) {
+            text += &format!("trusted({team:?})\n");
+        }
         self.cluster.environment.write("icefield.star", &text);
         self.cluster.environment.ok(["apply", "--yes"]);
     }

@@ -21,7 +21,7 @@ pub(super) fn with_victim(kind: &str) -> Fleet {
 }
 
 /// Listens on a port of the node, as sshd would.
-fn listen_on_node(fleet: &Fleet, port: u16) -> TcpListener {
+pub(super) fn listen_on_node(fleet: &Fleet, port: u16) -> TcpListener {
     let namespace = fleet.hosts.namespace(Fleet::NODE);
     let listen = move || {
         Hosts::enter(&namespace).unwrap();
@@ -48,7 +48,7 @@ fn a_container_cannot_claim_the_address_of_its_node() {
 
 #[test]
 fn declaring_a_port_of_the_host_does_not_close_it() {
-    let fleet = Fleet::start("mesh()\nnamespace(\"shop\", ports = [22])");
+    let fleet = Fleet::start("mesh()\ntrusted(\"shop\", ports = [22])");
     let _sshd = listen_on_node(&fleet, 22);
     let job = r#"job("udp", run = exec(["sleep", "9999"]), ports = {"p": "22/udp"})"#;
     fleet.submit(job);

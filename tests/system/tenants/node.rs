@@ -156,11 +156,11 @@ fn taints_network_volumes_and_privileges_need_a_grant() {
         fleet.assert_rejected(&format!("program(\"a\", replicas = 0, {setting})"), grant);
     }
     fleet.declare(&format!(
-        r#"{reserved}namespace("shop", taints = ["bank"], volumes = [rbd("data", "db")], privileged = True)"#
+        r#"{reserved}trusted("shop", taints = ["bank"], volumes = [rbd("data", "db")], privileged = True)"#
     ));
     fleet.submit(&format!("program(\"a\", replicas = 0, {})", settings.map(|(setting, _)| setting).join(", ")));
     fleet.declare(reserved);
-    assert_has(&fleet.exec("shop", "a", "id"), &["a session needs namespace(privileged"]);
+    assert_has(&fleet.exec("shop", "a", "id"), &["needs namespace(privileged"]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_team_reaches_only_its_own_images_in_the_vm_pool() {
 
 #[test]
 fn a_rollback_does_not_restore_a_revoked_grant() {
-    let fleet = Fleet::start_after(r#"namespace("shop", privileged = True)"#, r#"set -- "$@" --allow-user root"#);
+    let fleet = Fleet::start_after(r#"trusted("shop", privileged = True)"#, r#"set -- "$@" --allow-user root"#);
     fleet.apply("shop", r#"program("web", user = "root")"#);
     fleet.apply("shop", r#"program("web")"#);
     fleet.declare("");

@@ -12,7 +12,7 @@ use crate::common::{Outcome, assert_has};
 const GATEWAY: &str = r#"
 gateway("public", domain = "apps.test", http = 8080, routes = [route("ops.test", to = "bank/web")])
 slo("uptime", service = "bank/web", objective = 99)
-namespace("bank", domains = ["bank.test"])
+trusted("bank", domains = ["bank.test"])
 "#;
 
 /// Declares a container `web` that responds with `text`.
@@ -42,7 +42,7 @@ fn set_users(fleet: &Fleet, team: &str, users: &str) {
 
 #[test]
 fn teams_share_a_gateway_and_cannot_take_each_others_host_names() {
-    let fleet = Fleet::start(&format!("{GATEWAY}namespace('shop', domains = ['shop.test'], ports = [25])"));
+    let fleet = Fleet::start(&format!("{GATEWAY}trusted(\"shop\", domains = ['shop.test'], ports = [25])"));
     let admin = &fleet.cluster.environment;
     until_responds("ops.test", "503");
     assert_has(&admin.ok(["status"]), &["a route of public has no backend", "the fleet has an SLO for bank/web"]);

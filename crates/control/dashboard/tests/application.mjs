@@ -24,7 +24,7 @@ mkdirSync("backups");
 writeFileSync("icefield.star", `cluster("prod", backup = backup(target = directory_target("${process.cwd()}/backups")))
 node("n1", cpu = 4, memory = "4GiB")
 gateway("public", domain = "apps.example.com", tls = secret("site"))
-namespace("shop", domains = [var("domain", default = "shop.example.com")])
+namespace("shop", host_processes = True, domains = [var("domain", default = "shop.example.com")])
 `);
 await icefield("apply", "--yes", "--no-wait");
 const createToken = (name, role, team) => icefield("auth", "token", "create", name, "--role", role, "--namespace", team);

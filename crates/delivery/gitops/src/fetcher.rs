@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{GitUrl, SecretValue};
+use icefield_datapath::BuildAccess;
 use icefield_spec::PushPolicy;
 use parking_lot::Mutex;
 
@@ -49,6 +50,7 @@ pub(crate) struct Fetcher<'a> {
     pub(crate) session: &'a Session,
     pub(crate) settings: &'a SandboxSettings,
     pub(crate) policy: &'a PushPolicy,
+    pub(crate) access: &'a BuildAccess,
     /// The URL of the GitOps source; `None` for a push.
     pub(crate) origin: Option<&'a GitUrl>,
     /// The credentials for the server of `origin`.
@@ -89,7 +91,7 @@ impl Fetcher<'_> {
         let sandbox = Sandbox {
             settings: self.settings,
             policy: self.policy,
-            is_online: true,
+            access: Some(self.access),
             source: script.source,
             work: &self.cache,
             scratch: &scratch,

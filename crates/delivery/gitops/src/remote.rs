@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
+use icefield_datapath::BuildAccess;
 use icefield_spec::{PushPolicy, StackName};
 
 use crate::checkout::check_tree_size;
@@ -62,13 +63,13 @@ impl<'a> Remote<'a> {
     /// A directory cannot be created.
     pub fn new(
         session: &'a Session,
-        (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
+        (settings, policy, access): (&'a SandboxSettings, &'a PushPolicy, &'a BuildAccess),
         stack: Option<&StackName>,
         (source, credentials): (&'a GitopsSource, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
         let cache = session.directories.fetched(stack)?;
-        let fetcher = Fetcher { session, settings, policy, origin: Some(&source.url), credentials, cache };
+        let fetcher = Fetcher { session, settings, policy, access, origin: Some(&source.url), credentials, cache };
         Ok(Self { fetcher, source, git })
     }
 

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use icefield_spec::{ClusterNetwork, Name, PortRange, Protocols, ReplicaIndex, ServiceDns, ServiceName};
+use icefield_spec::{ClusterNetwork, Egress, Name, PortRange, Protocols, ReplicaIndex, ServiceDns, ServiceName};
 use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,11 @@ pub struct NodeNetwork {
     /// The private ports of the whole cluster, each with the addresses of the nodes that have them. Workloads reach them only
     /// through `services`.
     pub private_ports: Arc<BTreeMap<PortRange, BTreeSet<String>>>,
+    /// The public ports of the whole cluster, each with the addresses of the nodes and the floating IPs that have them. Without a
+    /// grant, namespaces reach no other port of a node.
+    pub public_ports: Arc<BTreeMap<u16, BTreeSet<String>>>,
+    /// The egress policies of the namespaces on the node, where they are not the default.
+    pub egress: BTreeMap<Name, Egress>,
 }
 
 /// A member of the cluster network.

@@ -1,5 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use icefield_plan::PeerPath;
 use icefield_spec::{ClusterNetwork, Name, Routing};
@@ -34,19 +34,31 @@ pub struct DatapathReport {
     pub disconnected: BTreeSet<Name>,
     /// The next value of [`DatapathConfig::inbound_endpoints`].
     pub inbound_endpoints: BTreeMap<Name, SocketAddr>,
+    /// One destination for each sandbox that its egress policy has denied in the last two minutes.
+    pub denied: DeniedEgress,
 }
 
-/// Makes the current network namespace match `config`. It blocks, and finds its tools in `PATH`.
+/// Denied destinations, by the address of the sandbox.
+pub type DeniedEgress = BTreeMap<Ipv4Addr, SocketAddrV4>;
+
+/// Returns the nftables script that adds the rules for `config` to [`TABLE`], in the current network namespace.
 ///
 /// # Errors
-/// The range overlaps a route of the host, or the rules, the address or the routes cannot be set.
+/// The range overlaps a route of the host, whose traffic the rules would drop.
+pub fn network_rules(config: &DatapathConfig) -> Result<String, DatapathError> {
+    let netlink = Netlink::open().map_err(failed_to("open a netlink socket"))?;
+    check_overlap(config.network.settings.range, &netlink.routes().map_err(failed_to("list the routes"))?)?;
+    Ok(rules::script(config, forwarding::is_router()))
+}
+
+/// Makes the current network namespace match `config`. Its [`network_rules`] must be loaded, so that nothing is ever routed without them. It
+/// blocks, and finds its tools in `PATH`.
+///
+/// # Errors
+/// The address or the routes cannot be set.
 pub fn apply(config: &DatapathConfig) -> Result<DatapathReport, DatapathError> {
     let network = &config.network;
     let netlink = Netlink::open().map_err(failed_to("open a netlink socket"))?;
-    check_overlap(network.settings.range, &netlink.routes().map_err(failed_to("list the routes"))?)?;
-
-    // The rules come first, so that nothing is ever routed without them.
-    Tool::NFT.run_with_input(&["-f", "-"], &rules::script(config, forwarding::is_router()))?;
     netlink.set_up(Netlink::LOOPBACK, None).map_err(failed_to("bring up lo"))?;
     netlink
         .set_labeled_address(ADDRESS_LABEL, Some(network.node.subnet.addr()))
@@ -67,6 +79,11 @@ pub fn apply(config: &DatapathConfig) -> Result<DatapathReport, DatapathError> {
         open_host_firewall()?;
     }
     delete_stale_flows(config);
+    if !network.node.link.user_mode && config.running.values().any(|sandbox| sandbox.service.namespace().is_some()) {
+        // This only explains failures, and must not cause one.
+        let listing = Tool::NFT.run(&["list", "set", "inet", TABLE, rules::DENIED_SET]).unwrap_or_default();
+        report.denied = denied_destinations(&listing);
+    }
     Ok(report)
 }
 
@@ -84,7 +101,18 @@ pub fn remove() -> Result<(), DatapathError> {
         // Most hosts never had it.
         let _ = iptables("-D", rule);
     }
-    Tool::NFT.run_with_input(&["-f", "-"], &format!("table inet {TABLE}\ndelete table inet {TABLE}\n")).map(drop)
+    Ok(())
+}
+
+/// Reads the elements of a set as nft lists them: `{ SOURCE . DESTINATION . PORT expires 1m, … }`.
+fn denied_destinations(listing: &str) -> DeniedEgress {
+    let elements = listing.split(['{', ',']).filter_map(|element| {
+        let [source, ".", address, ".", port, ..] = element.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some((source.parse().ok()?, SocketAddrV4::new(address.parse().ok()?, port.parse().ok()?)))
+    });
+    elements.collect()
 }
 
 fn check_overlap(range: Ipv4Net, routes: &[Route]) -> Result<(), DatapathError> {

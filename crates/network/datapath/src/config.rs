@@ -21,6 +21,8 @@ pub struct DatapathConfig {
     pub users: HostUsers,
     /// The containers and virtual machines that run on the node, by address.
     pub running: BTreeMap<Ipv4Addr, RunningSandbox>,
+    /// The declared ports that processes outside the cluster have bound. The policy leaves them alone.
+    pub occupied: BTreeSet<u16>,
     /// The port of the agent's API.
     pub agent_port: u16,
     /// The file with the WireGuard private key, in Base64.
@@ -45,8 +47,10 @@ pub struct RunningSandbox {
 pub struct HostUsers {
     /// The UIDs of each service.
     pub services: BTreeMap<ServiceName, Vec<RangeInclusive<u32>>>,
-    /// The ranges from which workloads get their UIDs. One that belongs to no service reaches nothing private.
+    /// The ranges from which workloads get their UIDs. One that belongs to no service or namespace reaches only public ports.
     pub reserved: Vec<RangeInclusive<u32>>,
+    /// The UID with which the agent connects to the log sinks of each namespace.
+    pub requests: BTreeMap<Name, u32>,
     /// The UID of the mesh proxy, which enforces the policy itself.
     pub mesh_proxy: Option<u32>,
 }

@@ -4,7 +4,8 @@
 //! listen. The subnets of other nodes lead into a WireGuard tunnel. One nftables table translates virtual addresses and enforces
 //! the policy.
 //!
-//! [`apply`] makes the current network namespace match a [`DatapathConfig`]. It is idempotent, and leaves connections alone.
+//! [`network_rules`] returns the nftables rules for a [`DatapathConfig`]. Once they are loaded, [`apply`] makes the rest of the current network
+//! namespace match it. Both are idempotent, and leave connections alone.
 //!
 //! # Terminology
 //!
@@ -22,13 +23,14 @@ mod tunnel;
 
 use std::net::Ipv4Addr;
 
-pub use apply::{DatapathReport, apply, remove};
+pub use apply::{DatapathReport, DeniedEgress, apply, network_rules, remove};
 pub use config::{DatapathConfig, HostUsers, RunningSandbox};
 pub use error::DatapathError;
 pub use netlink::{Link, Netlink, Route};
+pub use rules::{BuildAccess, NodeAddresses, build_rules};
 
-/// The name of the nftables table, in the family `inet`.
-pub const TABLE: &str = "icefield_network";
+/// The name of the nftables table that has all rules of a node, in the family `inet`.
+pub const TABLE: &str = "icefield";
 /// The name of the WireGuard interface.
 pub const TUNNEL_INTERFACE: &str = "ice-wg";
 /// The prefix of the names of all interfaces that lead to replicas.

@@ -235,6 +235,16 @@ impl Netlink {
         self.change(Message::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
     }
 
+    /// Returns the IPv4 addresses of all interfaces.
+    pub fn ipv4_addresses(&self) -> io::Result<Vec<Ipv4Addr>> {
+        let attributes = self.addresses()?.into_iter().flat_map(|message| message.attributes);
+        let local = attributes.filter_map(|attribute| match attribute {
+            AddressAttribute::Local(IpAddr::V4(address)) => Some(address),
+            _ => None,
+        });
+        Ok(local.collect())
+    }
+
     fn addresses(&self) -> io::Result<Vec<AddressMessage>> {
         let responses = self.request(Message::GetAddress(AddressMessage::default()), NLM_F_DUMP)?;
         let addresses = responses.into_iter().filter_map(|response| match response {

@@ -1,16 +1,22 @@
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+//! Keeps the node's [`Ruleset`] in the kernel.
+
+use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
-use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_runtime::driver::sandbox::run_tool;
-use rustix::fs::{MemfdFlags, memfd_create};
+use icefield_datapath::TABLE;
+use icefield_runtime::data::private;
+use icefield_runtime::driver::{DriverHost, Drivers};
+use icefield_runtime::network::{Ruleset, Section};
+use icefield_runtime::time::wait_at_most;
 use rustix::io::Errno;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use tokio::io::unix::AsyncFd;
+use tokio::task::spawn_blocking;
+
+use crate::host::metadata_rules;
 
 // From linux/netlink.h, linux/netfilter.h and linux/netfilter/{nfnetlink,nf_tables}.h.
 const NLM_F_REQUEST: u16 = 1;
@@ -21,16 +27,39 @@ const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFT_MSG_GETTABLE: u16 = 1;
 const NFTA_TABLE_NAME: u16 = 1;
 
-/// Runs an `nft` script as one transaction. It blocks.
-pub(crate) fn apply(nft: &Path, script: &str) -> io::Result<()> {
-    let mut file = File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
-    file.write_all(script.as_bytes())?;
-    file.rewind()?;
-    run_tool(Command::new(nft).args(["-f", "-"]).stdin(file), Duration::from_secs(20))
+/// The interval at which the changes of other programs are undone.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Restores the rules that the previous agent has left, and sets those for the metadata service. It blocks.
+pub(crate) fn restore(host: &DriverHost, blocks_metadata: bool) {
+    let restored = match Ruleset::of(host) {
+        Ok(ruleset) => private::open(&host.dirs, false).map_err(io::Error::other).and_then(|()| {
+            let restored = ruleset.restore();
+            ruleset.set(Section::Metadata, blocks_metadata.then(metadata_rules)).and(restored)
+        }),
+        Err(error) if blocks_metadata => Err(error),
+        // A machine without nftables has no rules.
+        Err(_) => Ok(()),
+    };
+    if let Err(error) = restored {
+        tracing::warn!(throttled = true, %error, "cannot restore the nftables rules; services may reach what they should not");
+    }
+}
+
+/// Calls [`restore`] periodically, and as soon as the table is deleted. The table stays when the agent exits.
+pub(crate) async fn keep_restoring(drivers: Arc<Drivers>, blocks_metadata: bool) {
+    let mut table = TableWatcher::new(TABLE);
+    loop {
+        wait_at_most(RESTORE_INTERVAL, table.missing()).await;
+        let drivers = Arc::clone(&drivers);
+        if spawn_blocking(move || restore(&drivers.host, blocks_metadata)).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Detects the deletion of a table of the family `inet`, as by the `nft flush ruleset` in a reload of the host's firewall.
-pub(crate) struct TableWatcher {
+struct TableWatcher {
     table: &'static str,
     /// Opened on first use, since it needs `CAP_NET_ADMIN`.
     notifications: Option<AsyncFd<OwnedFd>>,
@@ -38,13 +67,13 @@ pub(crate) struct TableWatcher {
 }
 
 impl TableWatcher {
-    pub(crate) const fn new(table: &'static str) -> Self {
+    const fn new(table: &'static str) -> Self {
         Self { table, notifications: None, has_warned: false }
     }
 
     /// Waits until the table is missing. It checks on first use and once after each change of the ruleset, so a caller that fails to
     /// restore the table does not spin. After an error it waits forever. It is cancel-safe.
-    pub(crate) async fn missing(&mut self) {
+    async fn missing(&mut self) {
         let Err(error) = self.try_missing().await else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(%error, table = self.table, "cannot watch the nftables table; restoring it only periodically");
@@ -121,7 +150,12 @@ mod system {
     async fn a_flushed_table_is_reported_once_and_a_replaced_one_never() {
         const QUIET: Duration = Duration::from_millis(100);
         require::root();
-        let nft = require::program("nft");
+        let program = require::program("nft");
+        let script = tempfile::NamedTempFile::new().unwrap();
+        let nft = |rules: &str| {
+            std::fs::write(&script, rules).unwrap();
+            assert!(std::process::Command::new(&program).arg("-f").arg(script.path()).status().unwrap().success());
+        };
         let hosts = Hosts::new(1).unwrap();
         Hosts::enter(&hosts.namespace(1)).unwrap();
         let mut watcher = TableWatcher::new("watched");
@@ -131,9 +165,9 @@ mod system {
         for count in [1, 4_000] {
             let rules = "accept\n".repeat(count);
             let table = format!("table inet watched {{\nchain all_rules {{\n{rules}}}\n}}\n");
-            apply(&nft, &format!("table inet watched\ndelete table inet watched\n{table}")).unwrap();
+            nft(&format!("table inet watched\ndelete table inet watched\n{table}"));
             timeout(QUIET, watcher.try_missing()).await.unwrap_err();
-            apply(&nft, "flush ruleset\n").unwrap();
+            nft("flush ruleset\n");
             watcher.try_missing().await.unwrap();
             timeout(QUIET, watcher.try_missing()).await.unwrap_err();
         }

@@ -70,11 +70,12 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
     let home = tempfile::tempdir()?;
     let mut cluster = SecureCluster::start(common, None).await?;
     cluster.open_to_services()?;
-    cluster.run(&[
-        "apply",
-        "--yes",
-        &cluster.write("fleet.star", "cluster(\"c\")\nnode(\"n1\", cpu = 64, memory = \"64GiB\")\n")?,
-    ])?;
+    let fleet = format!(
+        "cluster('c')\nnode('n1', cpu = 64, memory = '64GiB')\n\
+         [namespace(name, host_processes = True) for name in ['shared'] + ['user%d' % n for n in range({})]]\n",
+        arguments.users + 1
+    );
+    cluster.run(&["apply", "--yes", &cluster.write("fleet.star", &fleet)?])?;
     cluster.agent("n1")?;
     let addresses = reserve_addresses(2)?;
     let processes = cluster.git_endpoint(&addresses[0])?;

@@ -78,8 +78,8 @@ fn managed_ports() -> Result<BTreeSet<u16>, String> {
     let listing: Value =
         serde_json::from_slice(&output.stdout).map_err(|error| format!("cannot parse nft's output: {error}"))?;
     let objects = || listing["nftables"].as_array().into_iter().flatten();
-    if objects().all(|object| object["rule"].is_null()) {
-        return Err(format!("the nftables table {FIREWALL_TABLE:?} has no rules"));
+    if objects().all(|object| object["rule"]["chain"] != "inbound") {
+        return Err(format!("the nftables table {FIREWALL_TABLE:?} has no rules for inbound connections"));
     }
     let sets = objects().map(|object| &object["set"]);
     let of_tcp = sets.filter(|set| matches!(set["name"].as_str(), Some("private_tcp" | "public_tcp")));

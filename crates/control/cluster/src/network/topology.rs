@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::{NetworkNode, NetworkReplica, NetworkService, ReplicaPort};
-use icefield_spec::{Millis, Name, PortRange, ReplicaIndex, ServiceName, Timestamp, Unit};
+use icefield_spec::{Millis, Name, PortRange, ReplicaIndex, ServiceName, Spec, Timestamp, Unit};
 
 use super::policy::declared_services;
 use crate::State;
@@ -25,6 +25,7 @@ pub struct Topology {
     /// The services that list each one among their callers.
     pub(super) callees: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
     pub(super) private_ports: Arc<BTreeMap<PortRange, BTreeSet<String>>>,
+    pub(super) public_ports: Arc<BTreeMap<u16, BTreeSet<String>>>,
     terminating: Vec<TerminatingReplica>,
 }
 
@@ -81,6 +82,7 @@ impl Topology {
             next.services.insert(name, Arc::new(service));
         }
         next.private_ports = Arc::new(next.find_private_ports());
+        next.public_ports = Arc::new(next.find_public_ports(&spec));
         next
     }
 
@@ -149,11 +151,7 @@ impl Topology {
             }
         }
         let mut private: BTreeMap<PortRange, BTreeSet<String>> = BTreeMap::new();
-        // Elsewhere, the address of such a node may be that of any machine.
-        let is_addressable = |node: &&Arc<NetworkNode>| {
-            !node.link.behind_nat && !node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-        };
-        for node in self.nodes.values().filter(is_addressable) {
+        for node in self.nodes.values().filter(|node| is_addressable(node)) {
             let declared = || Some(self.state.spec.as_ref()?.fleet_node(node.name.as_str())?.machine.ports);
             let dynamic = self.state.nodes[&node.name].capacity.ports.or_else(declared).unwrap_or_default();
             for range in private_ranges(dynamic, &used.remove(&node.name).unwrap_or_default()) {
@@ -162,6 +160,27 @@ impl Topology {
         }
         private
     }
+
+    fn find_public_ports(&self, spec: &Spec) -> BTreeMap<u16, BTreeSet<String>> {
+        let mut public: BTreeMap<u16, BTreeSet<String>> = BTreeMap::new();
+        for (name, service) in &self.services {
+            let gateway = spec.services.get(name).and_then(|service| service.gateway.as_ref());
+            let floating = gateway.and_then(|gateway| gateway.floating_ip.as_ref()).map(|floating| floating.address);
+            for replica in service.replicas.iter().filter(|replica| is_addressable(&replica.node)) {
+                for port in replica.ports.values().filter(|port| port.public) {
+                    let hosts = public.entry(port.host).or_default();
+                    hosts.insert(replica.node.host.clone());
+                    hosts.extend(floating.map(|address| address.to_string()));
+                }
+            }
+        }
+        public
+    }
+}
+
+/// False if, on other nodes, the node's address may be that of any machine.
+fn is_addressable(node: &NetworkNode) -> bool {
+    !node.link.behind_nat && !node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns `dynamic` without the public ports, and the private ports outside it. `used` maps ports to true if they are public.

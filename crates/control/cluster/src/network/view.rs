@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use icefield_api::{AgentUrl, NetworkCursor};
 use icefield_plan::{NetworkNode, NodeNetwork, Peer, PeerPath};
-use icefield_spec::{Name, Revision, Routing, ServiceName};
+use icefield_spec::{Egress, Name, Revision, Routing, ServiceName};
 
 use super::Topology;
 
@@ -48,6 +48,8 @@ impl Topology {
             peers: peers.collect(),
             relayed_agents: if is_relay { self.relayed_agents() } else { BTreeMap::new() },
             private_ports: Arc::clone(&self.private_ports),
+            public_ports: Arc::clone(&self.public_ports),
+            egress: self.egress_policies(node),
         };
         let cursor = NetworkCursor {
             generation: self.state.nodes[node].generation,
@@ -74,6 +76,16 @@ impl Topology {
             }
         }
         related
+    }
+
+    fn egress_policies(&self, node: &Name) -> BTreeMap<Name, Egress> {
+        let local = self.by_node.get(node).into_iter().flatten();
+        let quotas =
+            local.filter_map(|service| self.state.spec.as_ref()?.namespaces.get_key_value(service.namespace()?));
+        quotas
+            .filter(|(_, quota)| !quota.egress.is_default())
+            .map(|(name, quota)| (name.clone(), quota.egress.clone()))
+            .collect()
     }
 
     fn path(&self, own: &NetworkNode, peer: &NetworkNode, routing: Routing) -> PeerPath {

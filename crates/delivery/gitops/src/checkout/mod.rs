@@ -65,7 +65,7 @@ impl GitModule {
 
 /// A sparse checkout in the session's directory. A session has one at a time.
 pub(crate) struct Checkout<'a> {
-    fetcher: &'a Fetcher<'a>,
+    pub(crate) fetcher: &'a Fetcher<'a>,
     notify: &'a (dyn Fn(&str) + Sync),
     root: PathBuf,
     top: GitModule,

@@ -75,7 +75,7 @@ impl Pipeline<'_> {
             exposure: self.exposure()?,
         });
         let mut scratch = session.new_path("scratch");
-        let mut response = self.run(&job, checkout.root(), &session.new_path("work"), &scratch)?;
+        let mut response = self.run(&job, checkout, &session.new_path("work"), &scratch)?;
         if response.packages.is_none() {
             let logins = required_logins(&mut response.spec).into_iter().map(|request| {
                 let login = session.wait(self.client.registry_login(&request))?;
@@ -99,7 +99,7 @@ impl Pipeline<'_> {
             let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
             session.directories.evict_builds();
             scratch = session.new_path("scratch");
-            response = self.run(&job, checkout.root(), &session.directories.builds(team)?, &scratch)?;
+            response = self.run(&job, checkout, &session.directories.builds(team)?, &scratch)?;
         }
         let BuildResponse { spec, packages, .. } = response;
         // This drops all bases, because their systems would be imported without verification.
@@ -166,7 +166,7 @@ impl Pipeline<'_> {
         for _ in 0..MAX_EVALUATIONS {
             let work = self.session.new_path("work");
             let scratch = self.session.new_path("scratch");
-            let paths: Vec<PathBuf> = self.run_worker(job, checkout.root(), &work, &scratch, |output| {
+            let paths: Vec<PathBuf> = self.run_worker(job, checkout, &work, &scratch, |output| {
                 Ok(serde_json::from_reader(BufReader::new(output.take(MAX_LIST_SIZE)))?)
             })?;
             if !checkout.add(&paths)? {
@@ -191,16 +191,22 @@ impl Pipeline<'_> {
         Ok(self.session.wait(send_from(&packages, self.client, paths, |_| {}))?)
     }
 
-    fn run(&self, job: &BuildJob, source: &Path, work: &Path, scratch: &Path) -> Result<BuildResponse, CommandError> {
+    fn run(
+        &self,
+        job: &BuildJob,
+        checkout: &Checkout<'_>,
+        work: &Path,
+        scratch: &Path,
+    ) -> Result<BuildResponse, CommandError> {
         let packages = open_packages(&self.session.packages())?;
-        self.run_worker(job, source, work, scratch, |output| receive(output, &packages, job.policy.build_disk.get()))
+        self.run_worker(job, checkout, work, scratch, |output| receive(output, &packages, job.policy.build_disk.get()))
     }
 
     /// Runs a job in a sandbox. `read` parses its response.
     fn run_worker<T: Send>(
         &self,
         job: &BuildJob,
-        source: &Path,
+        checkout: &Checkout<'_>,
         work: &Path,
         scratch: &Path,
         read: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send,
@@ -213,8 +219,8 @@ impl Pipeline<'_> {
         let sandbox = Sandbox {
             settings: &settings,
             policy: &job.policy,
-            is_online,
-            source,
+            access: is_online.then_some(checkout.fetcher.access),
+            source: checkout.root(),
             work,
             scratch,
             stop: &self.session.stop,

@@ -122,10 +122,12 @@ impl Pipeline<'_> {
         let session = self.session;
         let directory = variables.remove(DIRECTORY_VARIABLE).unwrap_or_default();
         let policy = session.wait(applied_spec(self.client))?.push_policy();
+        let access = self.build_access(Some(&deploy.stack))?;
         let fetcher = Fetcher {
             session,
             settings: &self.build_settings.sandbox,
             policy: &policy,
+            access: &access,
             origin: None,
             credentials: None,
             // All branches of the push share it, and so its disk limit.

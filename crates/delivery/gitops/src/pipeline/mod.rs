@@ -1,5 +1,6 @@
 //! The pipeline from a commit to a rollout: build in a sandbox, plan, apply, wait, and roll back on failure.
 
+mod access;
 mod build;
 mod deploy;
 mod recommended;

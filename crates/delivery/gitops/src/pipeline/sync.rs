@@ -95,7 +95,9 @@ impl SyncRun<'_> {
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
-        let remote = Remote::new(session, (&build_settings.sandbox, &policy), self.stack, (self.source, credentials))?;
+        let access = self.pipeline.build_access(self.stack)?;
+        let remote =
+            Remote::new(session, (&build_settings.sandbox, &policy, &access), self.stack, (self.source, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();

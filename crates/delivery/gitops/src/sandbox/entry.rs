@@ -10,7 +10,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
-use icefield_spec::{CLOUD_METADATA_NETWORKS, PushPolicy};
+use icefield_spec::PushPolicy;
 use rustix::mount::{MountFlags, mount, mount_remount};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{
@@ -21,6 +21,8 @@ use super::Network;
 
 /// The first host UID that builds are mapped to when the endpoint runs as root. systemd leaves this range unallocated.
 pub(super) const FIRST_UID: u32 = 0x7000_0000;
+/// The nftables rules of the sandbox's network namespace.
+pub(super) const RULES_FILE: &str = "/etc/icefield.nft";
 /// The number of mapped UIDs. Image builds need more than one.
 const UID_COUNT: u32 = 65_536;
 
@@ -62,15 +64,8 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     // Podman 4 drops `nosuid` and `nodev` from the mount of a secret, so they must not be locked. A build can neither make devices nor
     // gain privileges. Without root this fails if the host has these flags, too.
     let _ = mount_remount("/work", MountFlags::BIND, "");
-    if is_outside {
-        for addresses in CLOUD_METADATA_NETWORKS.iter() {
-            let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
-            if !added.is_ok_and(|status| status.success()) {
-                return Err(io::Error::other(
-                    "cannot block the metadata service with ip (Debian: apt install iproute2)",
-                ));
-            }
-        }
+    if is_outside && !Command::new("nft").args(["-f", RULES_FILE]).status().is_ok_and(|status| status.success()) {
+        return Err(io::Error::other("cannot restrict the build's network with nft (Debian: apt install nftables)"));
     }
     if has_users {
         enter_user_namespace()?;

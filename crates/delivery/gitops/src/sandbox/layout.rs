@@ -1,13 +1,15 @@
 //! The bubblewrap arguments, which determine what a sandbox sees of the host.
 
 use std::ffi::OsStr;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
+use icefield_datapath::build_rules;
 use rustix::process::geteuid;
 
-use super::entry::FIRST_UID;
+use super::entry::{FIRST_UID, RULES_FILE};
 use super::{Network, Sandbox};
 
 /// The host's binary and library directories. Some are symlinks.
@@ -32,7 +34,7 @@ const ETC_ALLOWLIST: [&str; 13] = [
 
 const NIX_STORE: &str = "/nix/store";
 /// The address at which `slirp4netns` answers DNS.
-const RESOLVER: &str = "nameserver 10.0.2.3\n";
+const RESOLVER: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
 
 /// Prepares the directories, and returns the bubblewrap command without the inner command.
 pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Command> {
@@ -70,9 +72,12 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
         layout.bind("--ro-bind-try", &path, &path);
     }
     let mut resolver = PathBuf::from("/etc/resolv.conf");
-    if network == Network::Outside {
+    if let Some(access) = sandbox.access.filter(|_| network == Network::Outside) {
         resolver = sandbox.scratch.with_extension("resolver");
-        fs::write(&resolver, RESOLVER)?;
+        fs::write(&resolver, format!("nameserver {RESOLVER}\n"))?;
+        let rules = sandbox.scratch.with_extension("nft");
+        fs::write(&rules, build_rules(access, RESOLVER))?;
+        layout.bind("--ro-bind", &rules, RULES_FILE);
     }
     layout.bind("--ro-bind-try", &resolver, "/etc/resolv.conf");
     layout.add([

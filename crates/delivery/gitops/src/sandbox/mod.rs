@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::AtomicBool;
 
+use icefield_datapath::BuildAccess;
 use icefield_spec::PushPolicy;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -38,7 +39,7 @@ use crate::directories::remove_tree;
 pub enum Network {
     /// No network.
     None,
-    /// Outbound access through `slirp4netns`. The host's loopback addresses and the cloud metadata service are blocked.
+    /// Outbound access through `slirp4netns`, within the build's [`BuildAccess`].
     Outside,
     /// The host network.
     Host,
@@ -66,8 +67,8 @@ pub struct Sandbox<'a> {
     pub settings: &'a SandboxSettings,
     /// The resource limits.
     pub policy: &'a PushPolicy,
-    /// True to enable the configured network mode.
-    pub is_online: bool,
+    /// The destinations that it may reach in the configured network mode; `None` for no network.
+    pub access: Option<&'a BuildAccess>,
     /// The host directory mounted at `/source`.
     pub source: &'a Path,
     /// The host directory mounted at `/work`. It is wiped afterwards if it takes more than half of the disk limit.
@@ -96,7 +97,7 @@ impl Sandbox<'_> {
         on_line: &(dyn Fn(&str) + Sync),
         read: impl FnOnce(&mut dyn Read) -> T + Send,
     ) -> Result<(T, bool), PushError> {
-        let network = if self.is_online { self.settings.network } else { Network::None };
+        let network = if self.access.is_some() { self.settings.network } else { Network::None };
         let mut bubblewrap = layout::command(self, network)?;
         bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy, network)).args(command);
         let spawned = bubblewrap.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -116,7 +117,7 @@ impl Sandbox<'_> {
         let _network =
             (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
         // Only builds run programs of the repository. Evaluations have the limits of their own worker.
-        let group = self.is_online.then(|| BuildCgroup::attach(first.id, self.policy.build_memory)).transpose()?;
+        let group = self.access.map(|_| BuildCgroup::attach(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
             // If the process exits without reading, its exit status says so.

@@ -1,6 +1,7 @@
 //! The nftables table, as a pure function of the config. `nat` chooses a packet's destination, and `policy` then decides if its
-//! sender may go there.
+//! sender may go there. `egress` has the part of the policy for destinations outside the cluster network.
 
+mod egress;
 mod nat;
 mod policy;
 
@@ -9,11 +10,11 @@ use std::fmt::Display;
 
 use icefield_spec::Protocols;
 
+pub(crate) use self::egress::DENIED_SET;
+pub use self::egress::{BuildAccess, NodeAddresses, build_rules};
 use crate::{DatapathConfig, TABLE};
 
-/// Returns the script that replaces all rules in one transaction. `is_router` is true if the host forwards for others, too.
-///
-/// It flushes the table instead of deleting it. The hooks then stay registered, and no packet slips through between two versions.
+/// Returns the script that adds the rules to the table. `is_router` is true if the host forwards for others, too.
 pub(crate) fn script(config: &DatapathConfig, is_router: bool) -> String {
     let mut table = Table::default();
     nat::add_chains(&mut table, config);
@@ -28,7 +29,7 @@ pub(crate) fn script(config: &DatapathConfig, is_router: bool) -> String {
         )
     });
     table.chain("foreign_traffic", ["type filter hook forward priority 0".to_owned()].into_iter().chain(foreign));
-    format!("table inet {TABLE}\nflush table inet {TABLE}\ntable inet {TABLE} {{\n{}}}\n", table.0)
+    table.script()
 }
 
 /// The text of the chains. Those of services are numbered, so that the empty ones that a flush leaves are used again.
@@ -36,6 +37,10 @@ pub(crate) fn script(config: &DatapathConfig, is_router: bool) -> String {
 struct Table(String);
 
 impl Table {
+    fn script(self) -> String {
+        format!("table inet {TABLE} {{\n{}}}\n", self.0)
+    }
+
     /// Adds a chain. An element of `rules` may have several lines, or none.
     fn chain(&mut self, name: &str, rules: impl IntoIterator<Item = String>) {
         self.0 += &format!("chain {name} {{\n");

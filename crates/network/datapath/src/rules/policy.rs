@@ -2,15 +2,17 @@
 //!
 //! Both ends run the same check. The sender's node knows a sandbox by its address and a plain program by its UID. The receiver's
 //! node knows a plain program only by its node, which limits what a compromised node can reach.
+//!
+//! The sandboxes of a namespace are *confined*: what is neither a service that admits them nor a public port is up to their `egress` policy.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use icefield_plan::{NetworkReplica, NetworkService};
-use icefield_spec::{Mesh, Name, ServiceName};
+use icefield_spec::{Egress, Mesh, Name, ServiceName};
 
-use super::{PORT, Table, port_keys, with_map, with_set};
+use super::{NodeAddresses, PORT, Table, egress, port_keys, with_map, with_set};
 use crate::{DatapathConfig, REPLICA_INTERFACE_PREFIX, TUNNEL_INTERFACE};
 
 /// Only replies pass unchecked, so a revoked rule also ends the connections that it had allowed.
@@ -26,17 +28,21 @@ struct Destinations {
     ports_v6: BTreeMap<String, String>,
     /// The ports at any address of this node, by protocol and number.
     local_ports: BTreeMap<String, String>,
+    /// Those of them that are the private ports of host processes in a namespace. They are closed to the node's LAN, too.
+    closed_ports: BTreeMap<String, String>,
 }
 
 pub(super) fn add_chains(table: &mut Table, config: &DatapathConfig) {
     let network = &config.network;
     let range = network.settings.range;
     let subnet = network.node.subnet.trunc();
-    // Another node has already checked its packet, and may know of a replica before this one does. The sender then retransmits.
+    // Another node may know of a replica before this one does. The sender then retransmits.
     table.chain(
         "deny",
         [format!(
             "ip saddr {range} ip saddr != {subnet} drop
+        ip saddr != {range} fib saddr type != local drop
+        meta nfproto ipv6 fib saddr type != local drop
         ct state invalid drop
         meta l4proto tcp reject with tcp reset
         reject"
@@ -62,10 +68,38 @@ pub(super) fn add_chains(table: &mut Table, config: &DatapathConfig) {
         }
     }
     table.chain("authorize", rules);
-    add_hooks(table, config);
+    add_egress_chains(table, config);
+    add_hooks(table, config, &destinations);
 }
 
-fn add_hooks(table: &mut Table, config: &DatapathConfig) {
+/// Returns the addresses of the confined sandboxes, each with its namespace. One that is terminating may have left the servers' view.
+fn confined_sandboxes(config: &DatapathConfig) -> BTreeMap<Ipv4Addr, &str> {
+    let placed = config.network.local_replicas().filter_map(|(service, replica)| Some((replica.ip?, service)));
+    let running = config.running.iter().map(|(ip, sandbox)| (*ip, &sandbox.service));
+    placed.chain(running).filter_map(|(ip, service)| Some((ip, service.namespace()?))).collect()
+}
+
+fn add_egress_chains(table: &mut Table, config: &DatapathConfig) {
+    let default = Egress::default();
+    let policy = |namespace: &str| config.network.egress.get(namespace).unwrap_or(&default);
+    let mut by_policy: BTreeMap<&Egress, (Vec<Ipv4Addr>, Vec<u32>)> = BTreeMap::new();
+    for (address, namespace) in confined_sandboxes(config) {
+        by_policy.entry(policy(namespace)).or_default().0.push(address);
+    }
+    for (namespace, uid) in &config.users.requests {
+        by_policy.entry(policy(namespace.as_str())).or_default().1.push(*uid);
+    }
+    let mut senders = Vec::new();
+    for (policy, (addresses, uids)) in by_policy {
+        senders.push((with_set(addresses, |addresses| format!("ip saddr {addresses}")), policy));
+        senders.push((with_set(uids, |uids| format!("meta skuid {uids} fib saddr type local")), policy));
+    }
+    senders.retain(|(sender, _)| !sender.is_empty());
+    egress::add_denial(table, config.network.node.subnet.trunc());
+    egress::add_chains(table, &senders, &NodeAddresses::of(config));
+}
+
+fn add_hooks(table: &mut Table, config: &DatapathConfig, destinations: &Destinations) {
     let network = &config.network;
     let range = network.settings.range;
     let gateway = network.node.subnet.addr();
@@ -101,6 +135,10 @@ fn add_hooks(table: &mut Table, config: &DatapathConfig) {
         ],
     );
 
+    table.chain("confined", ["jump authorize\ngoto egress".to_owned()]);
+    let confine =
+        with_set(confined_sandboxes(config).keys(), |addresses| format!("ip saddr {addresses} goto confined"));
+
     let agents = network.relayed_agents.values().map(|agent| format!("{} . {}", agent.ip(), agent.port()));
     table.chain(
         "filter_forward",
@@ -113,6 +151,7 @@ fn add_hooks(table: &mut Table, config: &DatapathConfig) {
             ct state invalid drop
             oif lo goto deny"
             ),
+            confine.clone(),
             with_set(agents, |agents| {
                 format!(
                     r#"iifname "{TUNNEL_INTERFACE}" oifname "{TUNNEL_INTERFACE}" accept
@@ -126,26 +165,33 @@ fn add_hooks(table: &mut Table, config: &DatapathConfig) {
     // The fallback route delivers every address of the range locally.
     table.chain(
         "filter_input",
-        [format!(
-            "type filter hook input priority 0
-        meta nfproto ipv6 accept
-        {REPLIES}
-        ip daddr {range} ip daddr != {gateway} goto deny
-        iif lo accept
-        ip saddr != {range} accept
-        ip protocol icmp accept
-        tcp dport {{ {}, {} }} accept
-        jump authorize
-        ip saddr != {subnet} drop",
-            config.agent_port,
-            Mesh::PORT
-        )],
+        [
+            format!(
+                "type filter hook input priority 0
+            {REPLIES}
+            ip daddr {range} ip daddr != {gateway} goto deny
+            iif lo accept"
+            ),
+            with_map(&destinations.closed_ports, |map| format!("{PORT} vmap {map}")),
+            format!(
+                "meta nfproto ipv6 accept
+            ip saddr != {range} accept
+            ip protocol icmp accept
+            ip saddr {subnet} ct status dnat tcp dport {} accept",
+                Mesh::OUTBOUND_PORT
+            ),
+            confine,
+            format!(
+                "tcp dport {{ {}, {} }} accept
+            jump authorize
+            ip saddr != {subnet} drop",
+                config.agent_port,
+                Mesh::PORT
+            ),
+        ],
     );
 
     let users = &config.users;
-    let is_reserved =
-        |uids: &RangeInclusive<u32>| users.reserved.iter().any(|reserved| reserved.contains(uids.start()));
-    let named = users.services.values().flatten().filter(|uids| !is_reserved(uids));
     table.chain(
         "filter_output",
         [
@@ -157,9 +203,12 @@ fn add_hooks(table: &mut Table, config: &DatapathConfig) {
             with_set(users.mesh_proxy, |proxy| format!("meta skuid {proxy} accept")),
             // A service with port 53 must not cut the others off from the host's resolver.
             "ip daddr 127.0.0.0/8 meta l4proto { tcp, udp } th dport 53 accept".to_owned(),
-            with_set(users.reserved.iter().chain(named).map(interval), |uids| {
+            // Host processes are trusted with their node, and so with its networks.
+            with_set(users.services.values().flatten().map(interval), |uids| {
                 format!("meta skuid {uids} goto authorize")
             }),
+            with_set(users.requests.values(), |uids| format!("meta skuid {uids} udp dport 53 accept")),
+            with_set(users.reserved.iter().map(interval), |uids| format!("meta skuid {uids} goto confined")),
         ],
     );
 }
@@ -171,7 +220,9 @@ fn add_service_chains(table: &mut Table, config: &DatapathConfig) -> Destination
     services.keys().for_each(|name| members.entry(name.namespace()).or_default().push(name));
     let mut namespaces = BTreeMap::new();
     for (number, (namespace, members)) in members.into_iter().enumerate() {
-        table.chain(&format!("namespace_{number}"), [accept(config, &members)]);
+        let requests = namespace.and_then(|namespace| config.users.requests.get(namespace));
+        let of_agent = with_set(requests, |uid| format!("meta skuid {uid} fib saddr type local accept"));
+        table.chain(&format!("namespace_{number}"), [accept(config, &members), of_agent]);
         namespaces.insert(namespace, format!("jump namespace_{number}"));
     }
 
@@ -192,15 +243,15 @@ fn add_service_chains(table: &mut Table, config: &DatapathConfig) -> Destination
             table.chain(&format!("{chain}_port_{index}"), [accept(config, &callers), format!("goto {chain}")]);
             by_port.insert(port, format!("goto {chain}_port_{index}"));
         }
-        verdicts.push((service, by_port));
+        verdicts.push((name, service, by_port));
     }
 
     let mut destinations = Destinations::default();
     // A placed replica may already have the port of a terminating one, and then overwrites its entry.
     for terminating in [true, false] {
-        for (service, by_port) in &verdicts {
+        for (name, service, by_port) in &verdicts {
             for replica in service.replicas.iter().filter(|replica| replica.terminating == terminating) {
-                destinations.add(config, service, replica, by_port);
+                destinations.add(config, (name, service), replica, by_port);
             }
         }
     }
@@ -212,7 +263,7 @@ impl Destinations {
     fn add(
         &mut self,
         config: &DatapathConfig,
-        service: &NetworkService,
+        (service_name, service): (&ServiceName, &NetworkService),
         replica: &NetworkReplica,
         verdicts: &BTreeMap<Option<&Name>, String>,
     ) {
@@ -229,12 +280,19 @@ impl Destinations {
             let entries = |address: IpAddr, number| {
                 port_keys(port.protocols, number).map(move |key| (format!("{address} . {key}"), verdict.to_owned()))
             };
+            if replica.ip.is_none() && config.network.is_local(replica) && config.occupied.contains(&port.host) {
+                continue;
+            }
             self.ports_v4.extend(entries(replica.cluster_address().into(), port.listen));
             if port.public {
                 self.ports_v4.extend(entries(replica.node.subnet.addr().into(), port.host));
             }
             if config.network.is_local(replica) {
-                self.local_ports.extend(port_keys(port.protocols, port.host).map(|key| (key, verdict.to_owned())));
+                let local = || port_keys(port.protocols, port.host).map(|key| (key, verdict.to_owned()));
+                self.local_ports.extend(local());
+                if replica.ip.is_none() && service_name.namespace().is_some() {
+                    self.closed_ports.extend(local());
+                }
             } else if !replica.node.link.behind_nat
                 && let Some(host) = config.resolve(&replica.node.host)
             {
@@ -249,11 +307,16 @@ impl Destinations {
 fn accept(config: &DatapathConfig, callers: &[&ServiceName]) -> String {
     let network = &config.network;
     let replicas = callers.iter().filter_map(|name| network.services.get(*name)).flat_map(|service| &service.replicas);
-    let nodes = replicas.clone().filter(|replica| !network.is_local(replica)).map(|replica| replica.node.subnet.addr());
-    let addresses = replicas.filter_map(|replica| replica.ip).chain(nodes);
+    let nodes = replicas.clone().filter(|replica| !network.is_local(replica)).map(|replica| &replica.node);
+    let of_nodes = nodes.flat_map(|node| {
+        [Some(node.subnet.addr().into()), config.resolve(&node.host).filter(|_| !node.link.behind_nat)]
+    });
+    let (v4, v6): (Vec<IpAddr>, _) =
+        replicas.map(|replica| replica.ip.map(IpAddr::V4)).chain(of_nodes).flatten().partition(IpAddr::is_ipv4);
     let uids = callers.iter().filter_map(|name| config.users.services.get(*name)).flatten().map(interval);
     // On input, a packet may already belong to the receiver's socket.
-    with_set(addresses, |addresses| format!("ip saddr {addresses} accept\n"))
+    with_set(v4, |addresses| format!("ip saddr {addresses} accept\n"))
+        + &with_set(v6, |addresses| format!("ip6 saddr {addresses} accept\n"))
         + &with_set(uids, |uids| format!("meta skuid {uids} fib saddr type local accept"))
 }
 

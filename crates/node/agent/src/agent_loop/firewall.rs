@@ -17,6 +17,11 @@ pub(super) struct NodeFirewall {
 }
 
 impl AgentLoop {
+    /// True if the agent keeps nftables rules in the host's network namespace.
+    pub(super) fn has_ruleset(&self) -> bool {
+        !self.network.link.user_mode || self.config.host.blocks_metadata || self.config.host.firewall
+    }
+
     /// Requests the rules for the node config, and returns the replicas that wait for them, each with the reason.
     pub(super) fn request_firewall(&self) -> BTreeMap<ReplicaId, String> {
         let (Some(firewall), Some(node_config)) = (&self.firewall, self.generation.node_config()) else {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use icefield_api::FloatingIpReport;
 use icefield_plan::{PlannedGateway, PlannedReplica, ReplicaId};
+use icefield_runtime::network::Ruleset;
 use icefield_runtime::time::Moment;
 use icefield_spec::{FloatingIp, Gateway};
 
@@ -65,7 +66,6 @@ impl AgentLoop {
         floating: &FloatingIp,
     ) -> Result<FloatingIpConfig, FloatingIpError> {
         let host = &self.launcher.drivers.host;
-        let tool = |program, package| host.tool(program).map_err(|_| FloatingIpError::MissingPackage(package));
         Ok(FloatingIpConfig {
             address: floating.address,
             interface: floating.interface.clone(),
@@ -76,8 +76,8 @@ impl AgentLoop {
             replica: self.launcher.dirs.replica(id).root().to_owned(),
             ports: replica.ports.values().copied().collect(),
             http_port: replica.ports.get(Gateway::HTTP).copied(),
-            keepalived: tool("keepalived", "keepalived")?,
-            nft: tool("nft", "nftables")?,
+            keepalived: host.tool("keepalived").map_err(|_| FloatingIpError::MissingPackage("keepalived"))?,
+            ruleset: Ruleset::of(host).map_err(|_| FloatingIpError::MissingPackage("nftables"))?,
             hook: if floating.hook.is_empty() { None } else { Some(self.hook_config(planned, floating)?) },
         })
     }

@@ -24,8 +24,11 @@ impl AgentLoop {
     pub(super) fn update_log_sinks(&mut self) {
         let Some(node_config) = self.generation.node_config() else { return };
         let runs = &self.runs;
-        self.log_sinks.update(node_config, &self.requirements.secrets, &self.teams, |sink| {
-            runs.iter().any(|(id, run)| run.process.is_some() && sink.covers(&id.service))
-        });
+        self.log_sinks.update(
+            node_config,
+            &self.requirements.secrets,
+            (&self.teams, &self.launcher.accounts),
+            |sink| runs.iter().any(|(id, run)| run.process.is_some() && sink.covers(&id.service)),
+        );
     }
 }

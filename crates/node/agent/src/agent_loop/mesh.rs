@@ -7,6 +7,7 @@ use std::sync::Arc;
 use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
 use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::data::{DataDir, access};
+use icefield_runtime::network::Ruleset;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
 use tokio::sync::watch;
 
@@ -115,8 +116,8 @@ impl AgentLoop {
     /// Removes the rules, keys and addresses of the mesh, if the node has had one.
     pub(super) fn remove_mesh(&mut self) {
         let Some(address_book) = self.mesh.address_book.take() else { return };
-        if let (true, Ok(program)) = (address_book.is_redirected, self.launcher.drivers.host.tool("nft")) {
-            Firewall { program }.remove();
+        if let (true, Ok(ruleset)) = (address_book.is_redirected, Ruleset::of(&self.launcher.drivers.host)) {
+            Firewall(ruleset).remove();
         }
         delete_or_warn(&self.launcher.dirs.mesh());
         delete_or_warn(&self.launcher.dirs.mesh_addresses());
@@ -126,7 +127,7 @@ impl AgentLoop {
     fn firewall(&self, address: &str) -> Option<Firewall> {
         let host = &self.launcher.drivers.host;
         let can = host.separates_users && !shares_machine(address);
-        Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
+        can.then(|| Ruleset::of(host).ok())?.map(Firewall)
     }
 
     fn user_of(&self, node_config: &NodeConfig, id: &ReplicaId) -> Option<u32> {

@@ -218,6 +218,9 @@ impl AgentLoop {
     /// Runs until the agent is shut down.
     #[tracing::instrument(name = "agent", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn run(mut self, listeners: Listeners, alarms: Alarms, shutdown: oneshot::Receiver<Shutdown>) {
+        if self.has_ruleset() {
+            crate::nftables::restore(&self.launcher.drivers.host, self.config.host.blocks_metadata);
+        }
         if self.generation.accept_saved_generation(self.now()) {
             self.apply_generation();
         }
@@ -427,11 +430,11 @@ impl AgentLoop {
             }
         }
         self.remove_mesh();
-        private::clear(&self.launcher.dirs);
         let datapath = Arc::clone(&self.network.datapath);
         let dirs = self.launcher.dirs.clone();
         let cleanup = tokio::task::spawn_blocking(move || {
             datapath.shut_down();
+            private::clear(&dirs);
             shut_down_drivers(&dirs);
         });
         if let Err(error) = cleanup.await {

@@ -1,6 +1,6 @@
 //! Tells the cluster network about the node's replicas, and delays their start until its rules know them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -14,7 +14,9 @@ use tokio::sync::watch;
 
 use super::AgentLoop;
 use super::server_link::set;
+use crate::host::sshd_ports;
 use crate::network::{LocalWorkloads, NetworkStatus, NodeDatapath};
+use crate::replica::used_addresses;
 
 /// The main loop's handle to the network reconciler.
 pub(super) struct NetworkHandle {
@@ -24,6 +26,8 @@ pub(super) struct NetworkHandle {
     pub(super) status: NetworkStatus,
     /// The UIDs of the replicas in the node config.
     planned_users: HostUsers,
+    /// The ports of host processes in the node config that other processes had bound when it arrived, and those of sshd.
+    occupied: BTreeSet<u16>,
 }
 
 impl NetworkHandle {
@@ -34,6 +38,7 @@ impl NetworkHandle {
             local: watch::Sender::new(None),
             status: NetworkStatus::default(),
             planned_users: HostUsers::default(),
+            occupied: BTreeSet::new(),
         }
     }
 
@@ -80,7 +85,22 @@ impl AgentLoop {
                 None => {}
             }
         }
+        let namespaces = node_config.log_sinks.values().filter_map(|sink| sink.namespace.as_ref());
+        // The sinks of a namespace that has left the node may still be flushing.
+        let draining = self.log_sinks.namespaces();
+        for namespace in namespaces.chain(&draining) {
+            users.requests.extend(self.launcher.accounts.requests_user(namespace).map(|uid| (namespace.clone(), uid)));
+        }
         self.network.planned_users = users;
+
+        let host_processes = node_config.replicas.values().filter(|replica| replica.ip.is_none());
+        let mut ports: BTreeSet<u16> = host_processes.flat_map(|replica| replica.ports.values().copied()).collect();
+        self.runs.ports().for_each(|port| _ = ports.remove(&port));
+        if !ports.is_empty() {
+            let used = used_addresses().map(|address| address.port()).chain(sshd_ports("/etc/ssh".as_ref()));
+            ports = used.filter(|port| ports.contains(port)).collect();
+        }
+        self.network.occupied = ports;
     }
 
     /// Sends the reconciler the current users and ports.
@@ -110,8 +130,24 @@ impl AgentLoop {
                 add_user(&mut users, &id.service, account.uid);
             }
         }
+        let occupied = &self.network.occupied - &self.runs.ports().collect();
         let mesh = Arc::clone(&self.mesh.published.borrow());
-        set(&self.network.local, Some(LocalWorkloads { cluster: node_config.cluster.clone(), users, running, mesh }));
+        let cluster = node_config.cluster.clone();
+        set(&self.network.local, Some(LocalWorkloads { cluster, users, running, occupied, mesh }));
+    }
+
+    /// Explains a connection of a replica that its egress policy has recently denied.
+    pub(super) fn denied_egress(&self, id: &ReplicaId) -> Option<String> {
+        let attachment = self.network.attachment(id)?;
+        let destination = self.network.status.denied.get(&attachment.address)?;
+        let rule = if *destination.ip() == attachment.gateway {
+            format!("nodes:{}", destination.port())
+        } else {
+            destination.to_string()
+        };
+        Some(format!(
+            "its connection to {destination} was denied; to allow it, add \"{rule}\" to namespace(egress = [\"internet\"])"
+        ))
     }
 
     /// Returns the replicas that wait for the cluster network, each with the reason.

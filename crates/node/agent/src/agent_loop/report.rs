@@ -29,6 +29,10 @@ impl AgentLoop {
                 report.state = ReplicaState::Running;
                 report.message = Some(ReplicaReport::HELD.into());
             }
+            if let Some(denied) = self.denied_egress(&report.replica) {
+                let before = report.message.take().map(|message| format!("{message}; ")).unwrap_or_default();
+                report.message = Some((before + &denied).into());
+            }
             report.secret_versions = running.and_then(|run| {
                 let planned = self.generation.node_config()?.unit(&report.replica)?;
                 if planned.unit.health.is_some() { run.live_secrets.accepted } else { run.rendered_secrets() }

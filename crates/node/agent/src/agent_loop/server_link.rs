@@ -26,14 +26,14 @@ use crate::demand::{DemandSource, watch_demand};
 use crate::discovery::Discovery;
 use crate::driver_checks::check_drivers;
 use crate::exchange::Exchange;
-use crate::host::{FirewallReconciler, block_metadata_service, maintain_nameserver_entry};
+use crate::host::{FirewallReconciler, maintain_nameserver_entry};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::network::{NatDetector, NetworkReconciler, NetworkWatcher};
 use crate::replica::Launcher;
 use crate::secrets::SecretFetcher;
 use crate::servers::{GenerationWatcher, Heartbeats, NodeWatcher, Report, Servers, refresh_server_list};
-use crate::{session, usage, volumes};
+use crate::{nftables, session, usage, volumes};
 
 /// The sockets on which an agent listens.
 pub(crate) struct Listeners {
@@ -277,8 +277,8 @@ impl AgentLoop {
             let tool_path = self.launcher.drivers.host.tool_path.clone();
             link.spawn(maintain_nameserver_entry(path.clone(), dns, tool_path, self.tasks.events()));
         }
-        if let Some(is_blocked) = self.config.host.blocks_metadata {
-            link.spawn(block_metadata_service(Arc::clone(&self.launcher.drivers), is_blocked));
+        if self.has_ruleset() {
+            link.spawn(nftables::keep_restoring(Arc::clone(&self.launcher.drivers), self.config.host.blocks_metadata));
         }
         if let Some(firewall) = &self.firewall {
             let task = FirewallReconciler {

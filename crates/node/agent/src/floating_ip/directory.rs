@@ -13,10 +13,11 @@ use icefield_datapath::Netlink;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, private};
 use icefield_runtime::driver::DriverHost;
+use icefield_runtime::network::{Ruleset, Section};
 use icefield_runtime::process::lock_holder;
 use tokio::process::Command;
 
-use super::{FloatingIpConfig, FloatingIpError, SHIM_COMMAND, firewall, is_assigned};
+use super::{FloatingIpConfig, FloatingIpError, SHIM_COMMAND, is_assigned};
 
 /// The file with the [`FloatingIpConfig`]. Once it is deleted, the supervisor releases the address and exits.
 pub(super) const CONFIG: &str = "config.json";
@@ -96,7 +97,7 @@ impl FloatingIpDir {
         // A supervisor that was killed has not cleaned up.
         Netlink::open()?.delete_address_everywhere(self.address)?;
         icefield_fs::untrusted::remove_tree(&self.path)?;
-        firewall::remove(&host.tool("nft")?, self.address)
+        Ruleset::of(host)?.set(Section::FloatingIp(self.address), None)
     }
 
     fn has_supervisor(&self) -> io::Result<bool> {

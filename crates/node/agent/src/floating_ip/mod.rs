@@ -21,6 +21,7 @@ pub(crate) use hook::HookConfig;
 use icefield_datapath::Netlink;
 use icefield_runtime::data::private::PrivateDirectoryError;
 use icefield_runtime::data::record::RecordError;
+use icefield_runtime::network::Ruleset;
 use icefield_spec::SecretName;
 use serde::{Deserialize, Serialize};
 pub(crate) use supervisor::supervise;
@@ -43,7 +44,7 @@ pub(crate) struct FloatingIpConfig {
     pub(crate) ports: BTreeSet<u16>,
     pub(crate) http_port: Option<u16>,
     pub(crate) keepalived: PathBuf,
-    pub(crate) nft: PathBuf,
+    pub(crate) ruleset: Ruleset,
     pub(crate) hook: Option<HookConfig>,
 }
 

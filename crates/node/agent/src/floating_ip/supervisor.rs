@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use icefield_datapath::Netlink;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::data::record::{self, Durability};
+use icefield_runtime::network::Section;
 use icefield_runtime::process::{RunLock, lock_holder};
 
 use super::directory::{CONFIG, ERROR, LOCK};
@@ -23,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The time for which a failure is still reported after a retry, so that a crash loop is a steady condition.
 const ERROR_RETENTION: Duration = Duration::from_secs(3);
-/// The interval at which the nftables table is reapplied, in case something has flushed it.
+/// The interval at which the nftables table is restored, in case something has flushed it while the agent is down.
 const FIREWALL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows the config in `directory` until it is deleted. Returns at once if another supervisor does so.
@@ -59,7 +60,7 @@ pub(crate) fn supervise(directory: &Path) -> Result<(), FloatingIpError> {
         thread::sleep(pause);
     }
     candidate.withdraw(&config)?;
-    firewall::remove(&config.nft, config.address).map_err(FloatingIpError::Firewall)
+    config.ruleset.set(Section::FloatingIp(config.address), None).map_err(FloatingIpError::Firewall)
 }
 
 /// The node's part in the election. The hook is dropped first, so that it cannot undo the work of the next holder's.
@@ -77,7 +78,8 @@ impl VrrpCandidate {
             return Ok(self.withdraw(config)?);
         }
         if self.firewall_applied.is_none_or(|at| at.elapsed() > FIREWALL_INTERVAL) {
-            self.firewall_error = firewall::apply(config).err().map(FloatingIpError::Firewall);
+            let set = config.ruleset.set(Section::FloatingIp(config.address), Some(firewall::rules(config)));
+            self.firewall_error = set.and_then(|()| config.ruleset.restore()).err().map(FloatingIpError::Firewall);
             // A failed refresh leaves the table as it was, and could hit all nodes at once.
             if self.firewall_applied.is_none()
                 && let Some(error) = self.firewall_error.take()

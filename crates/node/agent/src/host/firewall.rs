@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_datapath::TABLE;
 use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::SERVICE_UIDS;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::Drivers;
+use icefield_runtime::network::{Ruleset, Section};
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, Protocols};
 use ipnet::Ipv4Net;
@@ -23,16 +25,12 @@ use tokio::time::sleep;
 
 use super::sshd::sshd_ports;
 use crate::agent_loop::AgentEvent;
-use crate::nftables::{self, TableWatcher};
 use crate::replica::used_addresses;
 use crate::servers::Servers;
 
-/// The name of the nftables table, in the family `inet`. It has the sets `private_tcp`, `private_udp`, `public_tcp` and `public_udp`.
-pub const FIREWALL_TABLE: &str = "icefield";
-
 /// The polling interval for peer addresses.
 const PEER_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval at which the table is reapplied, in case something has changed its rules.
+/// The interval at which the ports of host processes are looked up again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ports of a node's replicas.
@@ -191,7 +189,6 @@ impl FirewallReconciler {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut desired = self.ports.clone();
-        let mut table = TableWatcher::new(FIREWALL_TABLE);
         let mut state = FirewallState::default();
         loop {
             // Until there is a node config, the table of the previous agent protects the replicas that it has left.
@@ -205,9 +202,8 @@ impl FirewallReconciler {
             let occupied = &ports.remove_occupied(state.applied.as_ref(), used.into_iter()) | &ssh;
             let rules = rules(&ports, &peers.borrow_and_update());
             let drivers = Arc::clone(&self.drivers);
-            let Ok(written) = spawn_blocking(move || nftables::apply(&drivers.host.tool("nft")?, &rules)).await else {
-                return;
-            };
+            let write = move || Ruleset::of(&drivers.host)?.set(Section::Firewall, Some(rules));
+            let Ok(written) = spawn_blocking(write).await else { return };
             let before = state.clone();
             state.error = written.err().map(|error| error.to_string());
             match &state.error {
@@ -226,7 +222,6 @@ impl FirewallReconciler {
                 tokio::select! {
                     _ = desired.changed() => {}
                     _ = peers.changed() => {}
-                    () = table.missing() => {}
                 }
             };
             wait_at_most(REFRESH_INTERVAL, changed).await;
@@ -244,7 +239,7 @@ async fn resolve(hosts: &[String]) -> BTreeSet<IpAddr> {
     addresses
 }
 
-/// Returns the script that replaces the table in one transaction.
+/// Returns the section of the node's ruleset. `security check` reads the sets `private_tcp` and `public_tcp`, and the chain `inbound`.
 fn rules(NodePorts { private, public, cluster, .. }: &NodePorts, peers: &BTreeSet<IpAddr>) -> String {
     let sets = [
         set("peers_v4", "ipv4_addr", peers.iter().filter(|peer| peer.is_ipv4())),
@@ -258,14 +253,12 @@ fn rules(NodePorts { private, public, cluster, .. }: &NodePorts, peers: &BTreeSe
     let users = format!("{}-{}", SERVICE_UIDS.start(), SERVICE_UIDS.end());
     // The kernel's WireGuard sends an encrypted packet as the user who has sent its content.
     let wireguard = ClusterNetwork::WIREGUARD_PORT;
-    // The cluster network's own table applies the policy, and drops forged addresses.
+    // The cluster network's own chains apply the policy, and drop forged addresses.
     let [from_cluster, to_cluster] =
         ["saddr", "daddr"].map(|side| cluster.map(|range| format!("ip {side} {range} accept")).unwrap_or_default());
     format!(
-        r#"table inet {FIREWALL_TABLE}
-        delete table inet {FIREWALL_TABLE}
-        table inet {FIREWALL_TABLE} {{
-            {sets}
+        r#"{sets}
+        table inet {TABLE} {{
             chain inbound {{
                 type filter hook prerouting priority -150
                 ct state established,related accept
@@ -294,9 +287,11 @@ fn rules(NodePorts { private, public, cluster, .. }: &NodePorts, peers: &BTreeSe
 fn set(name: &str, kind: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
     let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
     // nft refuses an empty list.
-    let elements =
-        if elements.is_empty() { String::new() } else { format!("elements = {{ {} }};", elements.join(", ")) };
-    format!("set {name} {{ type {kind}; {elements} }}")
+    let add = (!elements.is_empty()).then(|| format!("add element inet {TABLE} {name} {{ {} }}", elements.join(", ")));
+    format!(
+        "add set inet {TABLE} {name} {{ type {kind}; }}\nflush set inet {TABLE} {name}\n{}",
+        add.unwrap_or_default()
+    )
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@ mod resolv_conf;
 mod resolved;
 mod sshd;
 
-pub use firewall::FIREWALL_TABLE;
 pub(crate) use firewall::{FirewallReconciler, FirewallState, NodePorts};
-pub(crate) use metadata::block_metadata_service;
+pub(crate) use metadata::metadata_rules;
 pub(crate) use resolv_conf::maintain_nameserver_entry;
+pub(crate) use sshd::sshd_ports;
 
 /// The parts of its machine's configuration that an agent manages.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +19,6 @@ pub struct HostConfig {
     pub resolv_conf: Option<std::path::PathBuf>,
     /// True if only other nodes may connect to replicas, except at public ports. It needs root and `nft`.
     pub firewall: bool,
-    /// True to block services from the cloud metadata service; `None` leaves the host's rules unchanged. It needs root and `nft`.
-    pub blocks_metadata: Option<bool>,
+    /// True to block services from the cloud metadata service. It needs root and `nft`.
+    pub blocks_metadata: bool,
 }

@@ -8,7 +8,7 @@ use icefield_fs::read_lossy;
 
 /// Returns the ports in `sshd_config` and `sshd_config.d/*.conf` of `directory`, or 22 if they name none. Without `sshd_config`,
 /// there are no ports.
-pub(super) fn sshd_ports(directory: &Path) -> BTreeSet<u16> {
+pub(crate) fn sshd_ports(directory: &Path) -> BTreeSet<u16> {
     let Ok(main) = read_lossy(directory.join("sshd_config")) else { return BTreeSet::new() };
     let included = fs::read_dir(directory.join("sshd_config.d"))
         .into_iter()

@@ -22,8 +22,9 @@ use std::sync::Arc;
 
 use icefield_api::LogSinkFailure;
 use icefield_plan::NodeConfig;
+use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::DataDir;
-use icefield_spec::{LogSink, ServiceName};
+use icefield_spec::{LogSink, Name, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::Instrument;
@@ -70,15 +71,16 @@ impl LogSinks {
         &mut self,
         node_config: &NodeConfig,
         secrets: &SecretStore,
-        teams: &Teams,
+        (teams, accounts): (&Teams, &Accounts),
         is_used: impl Fn(&LogSink) -> bool,
     ) {
         if !std::mem::replace(&mut self.has_node_config, true) {
-            self.resume_draining(node_config);
+            self.resume_draining(node_config, accounts);
         }
         for (name, sink) in &node_config.log_sinks {
             let secrets = secrets.values_for_sink(sink);
-            let config = WorkerConfig { sink: sink.clone(), secrets, is_draining: false };
+            let config =
+                WorkerConfig { sink: sink.clone(), secrets, user: user_of(sink, accounts), is_draining: false };
             match self.sinks.get(name) {
                 Some(running) => set(&running.config, config),
                 None => {
@@ -110,10 +112,15 @@ impl LogSinks {
 
     /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
     /// a node only gets the secrets of its current config.
-    fn resume_draining(&mut self, node_config: &NodeConfig) {
+    fn resume_draining(&mut self, node_config: &NodeConfig, accounts: &Accounts) {
         for (name, sink) in progress::removed_sinks(&self.dirs, node_config) {
             if sink.secret_names().is_empty() {
-                let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };
+                let config = WorkerConfig {
+                    user: user_of(&sink, accounts),
+                    sink,
+                    secrets: Ok(BTreeMap::new()),
+                    is_draining: false,
+                };
                 self.sinks.insert(name.clone(), self.start(&name, config));
             } else {
                 progress::delete(&self.dirs, &name);
@@ -150,11 +157,20 @@ impl LogSinks {
         }
     }
 
+    /// Returns the namespaces of the running sinks.
+    pub(crate) fn namespaces(&self) -> Vec<Name> {
+        self.sinks.values().filter_map(|running| running.config.borrow().sink.namespace.clone()).collect()
+    }
+
     /// Returns the status of the sinks that are failing or losing lines.
     pub(crate) fn failures(&self) -> Vec<LogSinkFailure> {
         let failures = self.sinks.values().map(|running| &running.status);
         failures.filter(|status| **status != LogSinkFailure::none(status.sink.clone())).cloned().collect()
     }
+}
+
+fn user_of(sink: &LogSink, accounts: &Accounts) -> Option<u32> {
+    accounts.requests_user(sink.namespace.as_ref()?)
 }
 
 fn set(sender: &watch::Sender<WorkerConfig>, config: WorkerConfig) {

@@ -21,6 +21,8 @@ pub(super) struct WorkerConfig {
     pub(super) sink: LogSink,
     /// The secrets that the sink uses, or the reason why they are not there.
     pub(super) secrets: Result<BTreeMap<SecretName, SecretValue>, MissingSecret>,
+    /// The UID by which the firewall knows the sink's namespace.
+    pub(super) user: Option<u32>,
     /// True if no more output will follow, so the worker stops once it has flushed everything.
     pub(super) is_draining: bool,
 }
@@ -62,7 +64,7 @@ impl Worker {
                 _ => config.secrets.clone().map_err(|error| Failure::new(error.to_string())).and_then(|secrets| {
                     // Retry immediately with a new address or secret.
                     failures = 0;
-                    Destination::new(&config.sink, &secrets, &self.context)
+                    Destination::new(&config.sink, &secrets, config.user, &self.context)
                 }),
             };
             let sent = match target {

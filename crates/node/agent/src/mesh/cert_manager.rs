@@ -19,15 +19,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::firewall::{Firewall, TABLE};
+use super::firewall::Firewall;
 use crate::agent_loop::AgentEvent;
 use crate::files::{FileError, proxy_file};
-use crate::nftables::TableWatcher;
 use crate::servers::Servers;
 
 /// The proxy's memory budget per connection, in bytes. Rejecting one connection is better than losing all to an OOM kill.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
-/// The interval at which the firewall rules are reapplied, in case something has changed them.
+/// The interval at which the firewall's route and rules are set again, in case something has removed them.
 const REAPPLY_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for a request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,7 +104,6 @@ impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
         let mut progress = CertManagerState::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
-        let mut table = TableWatcher::new(TABLE);
         loop {
             let input = self.input.borrow_and_update().clone();
             let before = progress.state.clone();
@@ -141,7 +139,6 @@ impl MeshCertManager {
             let pause = if is_current || changed.elapsed() > REAPPLY_INTERVAL { 1_000 } else { 25 };
             tokio::select! {
                 _ = self.input.changed() => changed = Instant::now(),
-                () = table.missing(), if input.firewall.is_some() => progress.applied = None,
                 () = sleep(Duration::from_millis(pause)) => {}
             }
         }

@@ -1,52 +1,37 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
-use std::path::PathBuf;
 
-use icefield_datapath::{Netlink, REPLICA_INTERFACE_PREFIX, Route};
+use icefield_datapath::{Netlink, REPLICA_INTERFACE_PREFIX, Route, TABLE};
+use icefield_runtime::network::{Ruleset, Section};
 use icefield_spec::{Mesh, MeshConfig};
 
 use super::MeshInput;
 use super::addresses::REDIRECTED_RANGE;
-use crate::nftables;
 
-pub(super) const TABLE: &str = "icefield_mesh";
-
-/// The nftables table of the mesh. All methods block.
+/// The mesh's section of the node's ruleset. All methods block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Firewall {
-    /// The path of `nft`.
-    pub(crate) program: PathBuf,
-}
+pub(crate) struct Firewall(pub(crate) Ruleset);
 
 impl Firewall {
-    /// Replaces the table atomically. `proxy` is the proxy's UID.
+    /// Replaces the rules. `proxy` is the proxy's UID.
     pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
         let range = ipnet::Ipv4Net::new_assert(REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix);
         Netlink::open()?.add_route(&Route::on_link(range, Netlink::LOOPBACK))?;
-        self.run(&rules(input, proxy))
+        self.0.set(Section::Mesh, Some(rules(input, proxy)))
     }
 
-    /// Deletes the table.
+    /// Removes the rules.
     pub(crate) fn remove(&self) {
-        if let Err(error) = self.run(&deletion()) {
+        if let Err(error) = self.0.set(Section::Mesh, None) {
             tracing::warn!(%error, "cannot remove the mesh's firewall rules");
         }
-    }
-
-    fn run(&self, rules: &str) -> io::Result<()> {
-        nftables::apply(&self.program, rules)
     }
 }
 
 /// Matches only the SYN of a new connection, so established ones are unaffected.
 const TCP_SYN: &str = "tcp flags & (syn | ack) == syn";
-
-/// Returns the statements that delete the table, whether it exists or not.
-fn deletion() -> String {
-    format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
-}
 
 fn redirected_range() -> String {
     format!("{}/{}", REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix)
@@ -71,25 +56,24 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
-    let deletion = deletion();
     // The filters run before NAT. The policy of the cluster network protects the addresses of sandboxes.
     format!(
-        "{deletion}table inet {TABLE} {{
-            chain divert {{
+        "table inet {TABLE} {{
+            chain mesh_divert {{
                 type nat hook output priority -110
                 {divert}
                 ip daddr {range} meta l4proto tcp redirect to :{outbound}
             }}
-            chain divert_containers {{
+            chain mesh_divert_containers {{
                 type nat hook prerouting priority -110
                 iifname \"{REPLICA_INTERFACE_PREFIX}*\" ip daddr {range} meta l4proto tcp redirect to :{outbound}
             }}
-            chain outside {{
+            chain mesh_outside {{
                 type filter hook prerouting priority -150
                 iif lo accept
                 {TCP_SYN} tcp dport {ports} fib daddr type local reject with tcp reset
             }}
-            chain inside {{
+            chain mesh_inside {{
                 type filter hook output priority -150
                 tcp flags & (syn | ack) != syn accept
                 ip daddr {range} accept
@@ -110,7 +94,7 @@ fn owner_chains(input: &MeshInput) -> String {
     if let Some((pairs, addresses)) = pairs.zip(set(callers.iter().map(|(_, address)| address))) {
         // Conntrack keeps the NAT entry of a reset connection, and applies it to the next user of the same port.
         chains += &format!(
-            "chain callers {{
+            "chain mesh_callers {{
                 type filter hook output priority 0
                 {TCP_SYN} meta skuid . ip daddr {pairs} accept
                 {TCP_SYN} ip daddr {addresses} tcp dport {} reject with tcp reset
@@ -122,7 +106,7 @@ fn owner_chains(input: &MeshInput) -> String {
     if let Some((pairs, ports)) = pairs.zip(set(input.listeners.keys())) {
         // Any user can bind the port of a process that has just exited, but this keeps them from accepting connections on it.
         chains += &format!(
-            "chain listeners {{
+            "chain mesh_listeners {{
                 type filter hook output priority -150
                 tcp flags & (syn | ack) != syn | ack accept
                 meta skuid 0 accept

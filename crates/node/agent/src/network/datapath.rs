@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use icefield_datapath::{DatapathConfig, DatapathReport};
 use icefield_runtime::driver::Drivers;
-use icefield_runtime::network::{NodeNamespace, apply_datapath};
+use icefield_runtime::network::{NodeNamespace, Ruleset, Section, apply_datapath};
 use icefield_spec::ClusterNetwork;
 use parking_lot::Mutex;
 
 /// The node's datapath, in the host's network namespace or in a private one. All methods block.
 pub(crate) struct NodeDatapath {
     drivers: Arc<Drivers>,
-    pub(super) user_mode: bool,
+    user_mode: bool,
     /// Locked during each change, so that a late one cannot undo the shutdown.
     phase: Mutex<DatapathPhase>,
 }
@@ -56,6 +56,8 @@ impl NodeDatapath {
         if phase == DatapathPhase::Applied
             && !self.user_mode
             && let Err(error) = icefield_datapath::remove()
+                .map_err(io::Error::other)
+                .and_then(|()| Ruleset::of(&self.drivers.host)?.set(Section::Network, None))
         {
             tracing::warn!(%error, "cannot remove the cluster network");
         }

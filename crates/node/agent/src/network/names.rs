@@ -118,6 +118,7 @@ mod tests {
         });
         let network = json!({
             "settings": {}, "node": node, "services": { "web": web }, "peers": {}, "relayed_agents": {}, "private_ports": {},
+            "public_ports": {}, "egress": {},
         });
         let endpoint = |index| json!({ "index": index, "node": "n1", "address": "10.0.0.1", "ports": {} });
         let services = from_value(json!({ "web": Vec::from_iter(ready.iter().map(endpoint)) })).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use icefield_client::jitter;
-use icefield_datapath::{DatapathConfig, DatapathReport, HostUsers, RunningSandbox};
+use icefield_datapath::{DatapathConfig, DatapathReport, DeniedEgress, HostUsers, RunningSandbox};
 use icefield_dns::{Forward, NameTable, Zone};
 use icefield_plan::{NodeNetwork, ReplicaId};
 use icefield_runtime::data::DataDir;
@@ -25,9 +25,8 @@ use super::{NetworkWatcher, NodeDatapath, names, probe};
 use crate::agent_loop::AgentEvent;
 use crate::discovery::ReadyEndpoints;
 use crate::mesh::MeshTargets;
-use crate::nftables::TableWatcher;
 
-/// The interval at which everything is applied again: other programs may change rules and routes, and wireguard-go may die.
+/// The interval at which everything is applied again: other programs may change routes, and wireguard-go may die.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a new peer has no handshake, and the time for which it applies.
 const HANDSHAKE_RETRY: Duration = Duration::from_secs(1);
@@ -41,6 +40,7 @@ pub(crate) struct LocalWorkloads {
     pub(crate) cluster: Name,
     pub(crate) users: HostUsers,
     pub(crate) running: BTreeMap<Ipv4Addr, RunningSandbox>,
+    pub(crate) occupied: BTreeSet<u16>,
     pub(crate) mesh: Arc<MeshTargets>,
 }
 
@@ -51,6 +51,8 @@ pub(crate) struct NetworkStatus {
     pub(crate) replicas: BTreeMap<ReplicaId, Option<Attachment>>,
     /// The UIDs in those rules.
     pub(crate) users: HostUsers,
+    /// The connections that egress policies have recently denied.
+    pub(crate) denied: DeniedEgress,
     /// The services whose endpoints are needed.
     pub(crate) services: BTreeSet<ServiceName>,
     /// The reason why the datapath cannot be updated.
@@ -112,7 +114,6 @@ impl NetworkReconciler {
         let inbound_endpoints = record::read_or_warn(&self.inbound_endpoints_file()).unwrap_or_default();
         let mut applied = AppliedNetwork { inbound_endpoints, ..AppliedNetwork::default() };
         let mut refresh_at = Instant::now();
-        let mut table = TableWatcher::new(icefield_datapath::TABLE);
         let (path_sender, mut path_errors) = watch::channel(None);
         let mut probes = JoinSet::new();
         probes.spawn(probe_paths(applied.probed.subscribe(), path_sender));
@@ -125,6 +126,7 @@ impl NetworkReconciler {
                     resolved: hosts.borrow_and_update().clone(),
                     users: local.users.clone(),
                     running: local.running.clone(),
+                    occupied: local.occupied.clone(),
                     agent_port: self.agent_port,
                     key_file: key_file(&self.dirs),
                     inbound_endpoints: applied.inbound_endpoints.clone(),
@@ -152,7 +154,6 @@ impl NetworkReconciler {
                 Ok(()) = path_errors.changed() => {}
                 Ok(()) = self.local.changed() => {}
                 Ok(()) = self.ready.changed() => {}
-                () = table.missing(), if applied.config.is_some() && !self.datapath.user_mode => refresh_at = Instant::now(),
                 () = sleep_until(refresh_at), if applied.config.is_some() => {}
             }
         }
@@ -180,6 +181,7 @@ impl NetworkReconciler {
             .map(|(name, replica)| (ReplicaId::new(name.clone(), replica.index), replica.ip.map(attachment)))
             .collect();
         applied.status.users.clone_from(&config.users);
+        applied.status.denied.clone_from(&report.denied);
         applied.record_peers(network, &report);
         // Without root, the agent is outside of the cluster network.
         if namespace.is_none() {

@@ -7,7 +7,7 @@ mod uids;
 
 use std::path::{Path, PathBuf};
 
-use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
+use icefield_spec::{Name, Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
 use parking_lot::Mutex;
 
 pub use container_ids::ContainerIds;
@@ -167,6 +167,14 @@ impl Accounts {
                 uids.of(service, &passwd).ok()
             }
         }
+    }
+
+    /// Returns the UID with which the agent opens the sockets for the log sinks of `namespace`, if services have users of their own here.
+    pub fn requests_user(&self, namespace: &Name) -> Option<u32> {
+        let passwd = matches!(self.users, ServiceUsers::Own { .. }).then(Passwd::read)?;
+        let owner = ServiceName::new(Some(namespace), &Name::new("icefield-requests").ok()?);
+        // Its log sinks then report that they have no user.
+        self.uids.lock().of(&owner, &passwd).ok()
     }
 
     /// Returns the UID with which a replica opens sockets on the host's network. For a container, it is the first of its range; for

@@ -2,17 +2,31 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use icefield_datapath::{DatapathConfig, DatapathReport};
 use rustix::fs::{MemfdFlags, memfd_create};
+use serde::{Deserialize, Serialize};
 
-use super::NodeNamespace;
+use super::ruleset::{find_nft, load};
+use super::{NodeNamespace, Ruleset, Section};
 use crate::driver::DriverHost;
 use crate::driver::sandbox::run_tool_with_stdout;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The network namespace of a node.
+#[derive(Serialize, Deserialize)]
+enum Target {
+    Host(Ruleset),
+    /// It has no other rules than those of the cluster network.
+    Private {
+        namespace: NodeNamespace,
+        nft: PathBuf,
+    },
+}
 
 /// Applies `config` in `namespace`, or else in the host's network namespace. It blocks.
 ///
@@ -23,8 +37,12 @@ pub fn apply_datapath(
     namespace: Option<&NodeNamespace>,
     config: &DatapathConfig,
 ) -> io::Result<DatapathReport> {
+    let target = match namespace {
+        Some(namespace) => Target::Private { namespace: namespace.clone(), nft: find_nft(host)? },
+        None => Target::Host(Ruleset::of(host)?),
+    };
     let mut input = File::from(memfd_create("config", MemfdFlags::CLOEXEC)?);
-    input.write_all(&serde_json::to_vec(&(namespace, config))?)?;
+    input.write_all(&serde_json::to_vec(&(target, config))?)?;
     input.rewind()?;
     let mut output = File::from(memfd_create("report", MemfdFlags::CLOEXEC)?);
 
@@ -45,9 +63,15 @@ pub fn apply_datapath(
 /// Runs as `shim network datapath`: reads the request from stdin, and writes the result to stdout.
 pub(super) fn run() -> io::Result<()> {
     let apply = || {
-        let (namespace, config): (Option<NodeNamespace>, DatapathConfig) =
-            serde_json::from_str(&io::read_to_string(io::stdin())?)?;
-        namespace.iter().try_for_each(NodeNamespace::enter)?;
+        let (target, config): (Target, DatapathConfig) = serde_json::from_str(&io::read_to_string(io::stdin())?)?;
+        let rules = || icefield_datapath::network_rules(&config).map_err(io::Error::other);
+        match target {
+            Target::Host(ruleset) => ruleset.set(Section::Network, Some(rules()?))?,
+            Target::Private { namespace, nft } => {
+                namespace.enter()?;
+                load(&nft, [&rules()?])?;
+            }
+        }
         icefield_datapath::apply(&config).map_err(io::Error::other)
     };
     serde_json::to_writer(io::stdout(), &apply().map_err(|error| error.to_string()))?;

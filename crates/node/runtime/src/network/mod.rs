@@ -8,6 +8,7 @@
 //! - `node_namespace` manages a node's private namespace, and `namespace` has the system calls for all namespaces.
 //! - `listeners` decides on which addresses of the host a replica is reachable, and `port_proxy` forwards them.
 //! - `datapath` applies the node's side, in either kind of namespace.
+//! - `ruleset` owns the node's nftables table.
 //! - `resolver` serves DNS to a sandbox.
 //! - `helper` starts the processes that run beside a monitor, and `slirp` starts slirp4netns.
 
@@ -20,6 +21,7 @@ mod node_namespace;
 mod port_proxy;
 mod replica;
 pub(crate) mod resolver;
+mod ruleset;
 mod slirp;
 
 use std::ffi::OsString;
@@ -33,6 +35,7 @@ pub use self::datapath::apply_datapath;
 pub use self::node_namespace::NodeNamespace;
 pub use self::replica::Attachment;
 pub(crate) use self::replica::{ReplicaNetwork, hosts_file};
+pub use self::ruleset::{Ruleset, Section};
 use crate::data::{DataDir, ReplicaDir};
 use crate::launch::fail;
 

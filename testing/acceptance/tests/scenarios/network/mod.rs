@@ -2,6 +2,7 @@
 
 mod faults;
 mod isolation;
+mod tenants;
 mod traffic;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,6 @@ use icefield_lab::{TestImage, require};
 const PRELUDE: &str = r#"
 cluster("c", lease = "30s")
 namespace("bank")
-namespace("shop")
 def place(name, on, run, **more):
     service(name, run = run, cpu = "10m", require = {"node": on} if on else {},
         update = rolling(healthy_for = "100ms", deadline = "4m"), **more)
@@ -116,6 +116,11 @@ impl Cluster {
 
     /// Like [`Self::install`], on machines that have run `script`.
     fn install_after(others: &[&'static str], script: &str) -> Self {
+        Self::install_with(others, script, "")
+    }
+
+    /// Like [`Self::install_after`], with further `options` of `icefield install` for `one`.
+    fn install_with(others: &[&'static str], script: &str, options: &str) -> Self {
         require::programs(&["socat", "getent", "/bin/busybox"]);
         let network = Network::new();
         let one = Machine::new(&network, "one");
@@ -124,7 +129,7 @@ impl Cluster {
         let image = TestImage::busybox().program("socat").program("getent");
         image.file("serve.sh", include_str!("serve.sh"), 0o644).write_archive(&operator.host_path("/root/image.tar"));
         operator.run(script);
-        operator.run("icefield install --new-cluster --yes");
+        operator.run(&format!("icefield install --new-cluster --yes {options}"));
         let mut cluster = Self { network, machines: [("one", one)].into() };
         for name in others {
             let create = if name.starts_with("nat") { Machine::behind_nat } else { Machine::new };
@@ -143,6 +148,9 @@ impl Cluster {
     /// Writes a file with all nodes and `declarations`.
     fn declare(&self, declarations: &str) {
         let mut file = format!("{PRELUDE}{declarations}\n");
+        if !declarations.contains("namespace('shop'") {
+            file += "namespace('shop')\n";
+        }
         for name in self.machines.keys() {
             writeln!(file, "node('{name}')").unwrap();
         }

@@ -44,7 +44,7 @@ pub(super) fn host_config(arguments: &AgentArgs) -> Result<HostConfig, CommandEr
     Ok(HostConfig {
         resolv_conf: Some(RESOLV_CONF.into()),
         firewall: is_public(resolve(&arguments.address)?),
-        blocks_metadata: Some(!arguments.allow_cloud_metadata),
+        blocks_metadata: !arguments.allow_cloud_metadata,
     })
 }
 

@@ -87,11 +87,13 @@ impl Destination {
     pub(super) fn new(
         sink: &LogSink,
         secrets: &BTreeMap<SecretName, SecretValue>,
+        user: Option<u32>,
         context: &NodeContext,
     ) -> Result<Self, Failure> {
         let node = context.node.clone();
         let network = if sink.namespace.is_some() && context.user.is_some() {
-            Network::for_tenants().map_err(|error| Failure::new(format!("cannot drop privileges: {error}")))?
+            let user = user.ok_or_else(|| Failure::new("cannot allocate a user ID for the namespace"))?;
+            Network::for_tenant(user).map_err(|error| Failure::new(format!("cannot drop privileges: {error}")))?
         } else {
             Network::Agent
         };

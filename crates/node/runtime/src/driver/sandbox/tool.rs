@@ -96,7 +96,9 @@ fn last_line(mut pipe: impl Read) -> String {
         kept.drain(..kept.len().saturating_sub(MAX_STDERR));
     }
     let text = String::from_utf8_lossy(&kept);
-    crun_message(&text).unwrap_or_else(|| text.trim().lines().next_back().unwrap_or_default().trim().to_owned())
+    // nft follows its message with the statement, and a line that points into it.
+    let skipped = if text.trim_end().ends_with(['^', '~']) { 2 } else { 0 };
+    crun_message(&text).unwrap_or_else(|| text.trim().lines().nth_back(skipped).unwrap_or_default().trim().to_owned())
 }
 
 /// Returns the message of the JSON record that ends `text`. That of crun 1.28 has several lines, so the last one is only a brace.
@@ -122,6 +124,7 @@ mod tests {
     fn a_tool_that_fails_or_hangs_says_so() {
         assert_eq!(sh("yes | head -c 1000000 >&2; echo Error: no space >&2; exit 1", 20_000), "no space");
         assert_eq!(sh(r#"printf '{\n  "msg": "no init",\n  "level": "error"\n}\n' >&2; exit 1"#, 20_000), "no init");
+        assert_eq!(sh(r"printf 'Error: no such chain\njump a\n     ^\n' >&2; exit 1", 20_000), "no such chain");
         assert_eq!(sh("kill -9 $$", 20_000), "sh was killed");
         assert_eq!(sh("sleep 1000", 10), "sh timed out after 0 s");
     }

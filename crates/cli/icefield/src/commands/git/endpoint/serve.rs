@@ -112,7 +112,7 @@ async fn start(
     client: &Client,
     keyring: Option<&Keyring>,
 ) -> Result<JoinSet<()>, CommandError> {
-    let listen = async |address: SocketAddr| {
+    let listen = |address: SocketAddr| {
         let listener = if keyring.is_some() {
             icefield_listen::bind_reserved(address)
         } else {
@@ -130,7 +130,7 @@ async fn start(
             ),
             (_, _, keyring) => keyring.map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs())),
         };
-        tasks.spawn(serve_https(Arc::clone(endpoint), listen(address).await?, security));
+        tasks.spawn(serve_https(Arc::clone(endpoint), listen(address)?, security));
         tracing::info!(%address, "serving HTTP");
     }
     if let Some(path) = &arguments.socket {
@@ -152,7 +152,7 @@ async fn start(
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         };
-        let listener = listen(address).await?;
+        let listener = listen(address)?;
         tracing::info!(%address, "serving SSH with the host key {}", key.fingerprint());
         tasks.spawn(serve_ssh(Arc::clone(endpoint), listener, key));
     }

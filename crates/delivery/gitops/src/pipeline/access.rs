@@ -1,0 +1,49 @@
+//! The network access of builds and fetches.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, ToSocketAddrs as _};
+
+use icefield_api::operations::GetCaller;
+use icefield_command::CommandError;
+use icefield_command::client::{NO_WAIT, applied_spec};
+use icefield_datapath::{BuildAccess, Netlink, NodeAddresses};
+use icefield_spec::{Run, StackName};
+
+use super::Pipeline;
+use crate::Network;
+
+impl Pipeline<'_> {
+    /// Returns the destinations that the deploying user's builds of `stack` may reach. A cluster-wide deployer could run the same code
+    /// on the nodes, so only other users are held to the team's policy.
+    pub(super) fn build_access(&self, stack: Option<&StackName>) -> Result<BuildAccess, CommandError> {
+        let Self { session, client, .. } = self;
+        if self.build_settings.sandbox.network != Network::Outside
+            || session.wait(client.call(GetCaller, [], &()))?.namespaces.is_empty()
+        {
+            return Ok(BuildAccess::Operator);
+        }
+        let spec = session.wait(applied_spec(client))?;
+        let quota =
+            stack.and_then(|stack| spec.namespaces.get(&stack.namespace().ok()?).or(spec.namespaces.get(stack.team())));
+        let egress = quota.map(|quota| quota.egress.clone()).unwrap_or_default();
+
+        let own = Netlink::open().and_then(|netlink| netlink.ipv4_addresses());
+        let own = own.map_err(|error| CommandError::caused_by("cannot list the server's addresses", &error))?;
+        let mut all: BTreeSet<IpAddr> = own.into_iter().map(IpAddr::V4).collect();
+        for host in session.wait(client.status(None, NO_WAIT))?.nodes.into_iter().filter_map(|node| node.address) {
+            // The name of a node that is gone must not stop all builds.
+            all.extend((host.as_str(), 0).to_socket_addrs().into_iter().flatten().map(|found| found.ip()));
+        }
+        let gateways = spec
+            .services
+            .values()
+            .filter(|service| matches!(service.unit.run, Run::Gateway {}) && service.namespace.is_none());
+        let ports = gateways.flat_map(|gateway| gateway.unit.ports.values()).filter_map(|port| port.number());
+        let public_ports = ports.flat_map(|port| all.iter().map(move |address| (*address, port))).collect();
+        Ok(BuildAccess::Team {
+            egress,
+            range: spec.network.unwrap_or_default().range,
+            nodes: NodeAddresses { all, public_ports },
+        })
+    }
+}
