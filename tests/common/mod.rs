@@ -2,6 +2,7 @@
 
 pub(crate) mod capture;
 pub(crate) mod conformance;
+pub(crate) mod connections;
 pub(crate) mod git;
 pub(crate) mod log_server;
 pub(crate) mod secure;

@@ -4,6 +4,7 @@ use std::net::TcpStream;
 use icefield_lab::require;
 
 use super::{Ingress, declare, talk};
+use crate::common::connections::{connect_from, is_closed};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
@@ -31,6 +32,65 @@ except ConnectionResetError: pass"#;
     assert_eq!(talk(&mut bystander, "still here\n", "\n"), "STILL HERE\n");
     wait_for("the warning", || environment.ok(["logs", "public"]).contains("use the most, such as 127.8.8.9"));
     drop(bystander);
+    cluster.stop();
+}
+
+#[test]
+fn idle_connections_make_room_and_busy_ones_stay() {
+    require::programs(&["curl", "openssl"]);
+    let environment = TestEnvironment::new();
+    let starlark = r#"namespace("shop")
+backend("other", namespace = "shop")
+gateway("public", on = {"role": "edge"}, http = dynamic(), https = dynamic(), tls = "self-signed", allow_http = True, connections = 24,
+    routes = [route("a.test", to = "api"), route("b.test", to = "shop/other"), route("7002/tcp", to = "api")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let gateway = Ingress::of(&cluster, "public");
+    wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
+
+    // These four are the oldest connections of an address that takes part in each flood.
+    let open = |port, text: &str, end| {
+        let mut stream = connect_from(1, &gateway.at(port));
+        assert!(talk(&mut stream, text, end).ends_with(end), "{text}");
+        stream
+    };
+    let upgrade = "GET /socket HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let websocket = open("http", upgrade, "\r\n\r\n");
+    let relayed = open("tcp-7002", upgrade, "\r\n\r\n");
+    let post = "POST / HTTP/1.1\r\nHost: a.test\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
+    let mut upload = open("http", post, "100 Continue\r\n\r\n");
+    // The flow control window admits one byte of this response, although the replica has sent all of it.
+    let mut download = open("http", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "");
+    download
+        .write_all(&[frame(4, 0, 0, &[0, 4, 0, 0, 0, 1]), frame(1, 5, 1, b"\x82\x86\x84\x01\x06a.test")].concat())
+        .unwrap();
+    assert!(talk(&mut download, "", "\0\0\0\x01{").ends_with('{'));
+
+    let mut idle = Vec::new();
+    for (port, sent, end) in [
+        ("https", "", ""),
+        ("http", "GET / HTTP/1.1\r\n", ""),
+        ("http", "GET / HTTP/1.1\r\nHost: a.test\r\n\r\n", "0}"),
+    ] {
+        for host in (1..=5).flat_map(|host| [host; 8]) {
+            let mut stream = connect_from(host, &gateway.at(port));
+            assert!(talk(&mut stream, sent, end).ends_with(end), "{sent:?} from {host}");
+            idle.push(stream);
+        }
+        assert_eq!(gateway.curl(&format!("{port}://a.test/"), &["-k"]).status, 200, "after {sent:?} to {port}");
+    }
+    let silent = connect_from(9, &gateway.at("tcp-7002"));
+    wait_for("a silent connection to a TCP route to be evicted", || {
+        idle.extend([9; 6].map(|host| connect_from(host, &gateway.at("http"))));
+        is_closed(&silent)
+    });
+
+    for mut stream in [websocket, relayed] {
+        assert_eq!(talk(&mut stream, "still here\n", "\n"), "STILL HERE\n");
+    }
+    assert!(talk(&mut upload, "late", "4}").ends_with(r#""body": 4}"#));
+    download.write_all(&frame(8, 0, 1, &[0, 0, 16, 0])).unwrap();
+    assert!(talk(&mut download, "", "0}").ends_with(r#""body": 0}"#));
+    drop((idle, upload, download));
     cluster.stop();
 }
 
@@ -89,11 +149,13 @@ fn smuggling(gateway: &Ingress) {
     }
 }
 
+/// Encodes a short HTTP/2 frame.
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+}
+
 /// Rapid reset: opens HTTP/2 streams and resets each immediately, until the gateway closes the connection.
 fn resets(gateway: &Ingress) {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
-    };
     let mut connection = gateway.connect("http");
     connection.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat()).unwrap();
     let mut reader = connection.try_clone().unwrap();
@@ -122,7 +184,7 @@ mod platforms {
         let gateway = Ingress::of(&cluster, "public");
         let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
         wait_for("the service", is_served);
-        let mut slow = gateway.connect("http");
+        let mut slow = connect_from(1, &gateway.at("http"));
         slow.write_all(b"GET / HTTP/1.1\r\nHost: a.test\r\nX-Slow: ").unwrap();
 
         smuggling(&gateway);
@@ -141,7 +203,8 @@ mod platforms {
         assert!(is_served());
 
         let crowd: Vec<TcpStream> = (0..300).map(|_| gateway.connect("http")).collect();
-        assert_eq!(gateway.curl("http://a.test/", &[]).status, 0);
+        assert_eq!(gateway.curl("http://a.test/", &[]).status, 200);
+        assert!(is_closed(&crowd[0]), "one client has more than a quarter");
         assert!(is_served(), "one client has crowded out the others");
         drop(crowd);
 

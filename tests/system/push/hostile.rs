@@ -4,7 +4,9 @@ use std::process::Stdio;
 
 use super::{assert_has, declaring};
 use crate::common::TestEnvironment;
+use crate::common::connections::{connect_from, is_closed};
 use crate::common::git::Pusher;
+use crate::common::secure::wait_for;
 
 /// Stores a tree of these modes, names and objects without git's checks, and returns it.
 fn tree(pusher: &Pusher, entries: &[(&str, &str, &str)]) -> String {
@@ -132,6 +134,19 @@ fn hooks_do_not_run(environment: &TestEnvironment, eve: &Pusher) {
     eve.ok(&["commit", "-q", "-m", "hooks"]);
     eve.push("shop", "main");
     assert!(!fs::exists(proof).unwrap());
+}
+
+#[test]
+fn silent_ssh_connections_lock_nobody_out() {
+    let environment = TestEnvironment::new();
+    let mut anna = Pusher::new(&environment, "anna");
+    let cluster = anna.start_dev(&environment, &["--servers", "1"]);
+    let endpoint = format!("127.0.0.1:{}", anna.port);
+    let silent: Vec<_> = (1..=17).flat_map(|host| [host; 64]).map(|host| connect_from(host, &endpoint)).collect();
+    let status = anna.ssh(&[], "status");
+    assert_eq!(status.code, Some(0), "{status:#?}");
+    wait_for("the oldest connection to be closed", || is_closed(&silent[0]));
+    cluster.stop();
 }
 
 #[test]

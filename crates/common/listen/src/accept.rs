@@ -1,5 +1,5 @@
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,12 +43,9 @@ pub async fn serve<H: Host>(
     host: Arc<H>,
     end: impl Future<Output = ()>,
 ) {
-    // Tokio listens with a backlog of 128. A second call changes it.
-    if let Err(error) = rustix::net::listen(&listener, BACKLOG) {
-        tracing::debug!(%error, "cannot raise the listen backlog");
-    }
+    raise_backlog(&listener);
     let (ending, shutdown) = watch::channel(false);
-    let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
+    let pool = Pool::with_limits(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
     let listening = Arc::new(ListenerState {
         security,
         limits,
@@ -60,19 +57,16 @@ pub async fn serve<H: Host>(
     let mut end = std::pin::pin!(end);
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, from)) => {
-                    let slot = pool.admit(from.ip());
-                    let own = Arc::clone(&slot);
-                    let shared = Arc::clone(&listening);
-                    let shutdown = shutdown.clone();
-                    slot.set_task(match listening.host.bulk_runtime(from.ip()) {
-                        Some(runtime) => connections.spawn_on(bulk_connection(stream, from.ip(), own, shared, shutdown), runtime),
-                        None => connections.spawn(connection(stream, from.ip(), own, shared, shutdown)),
-                    });
-                }
-                Err(error) => recover(&error, &pool).await,
-            },
+            (stream, from) = accept(&listener, &pool) => {
+                let slot = pool.admit(from.ip());
+                let own = Arc::clone(&slot);
+                let shared = Arc::clone(&listening);
+                let shutdown = shutdown.clone();
+                slot.set_task(match listening.host.bulk_runtime(from.ip()) {
+                    Some(runtime) => connections.spawn_on(bulk_connection(stream, from.ip(), own, shared, shutdown), runtime),
+                    None => connections.spawn(connection(stream, from.ip(), own, shared, shutdown)),
+                });
+            }
             Some(_) = connections.join_next(), if !connections.is_empty() => {
                 if connections.is_empty() {
                     listening.host.on_idle();
@@ -84,6 +78,23 @@ pub async fn serve<H: Host>(
     drop(listener);
     ending.send_replace(true);
     while connections.join_next().await.is_some() {}
+}
+
+/// Raises a listener's backlog from Tokio's 128, so that the kernel drops no SYN in a burst of connections.
+pub fn raise_backlog(listener: &TcpListener) {
+    if let Err(error) = rustix::net::listen(listener, BACKLOG) {
+        tracing::debug!(%error, "cannot raise the listen backlog");
+    }
+}
+
+/// Waits for the next connection. If the process has run out of file descriptors, it closes idle connections of `pool`. It is cancel safe.
+pub async fn accept(listener: &TcpListener, pool: &Pool) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => recover(&error, pool).await,
+        }
+    }
 }
 
 /// Serves a connection on the runtime that polls this future, once the handshake limiter admits it.
@@ -161,6 +172,6 @@ async fn recover(error: &io::Error, pool: &Pool) {
         return;
     }
     let closed = pool.close_one();
-    tracing::warn!(%error, closed, "cannot accept connections; the open file limit may be too low");
+    tracing::warn!(throttled = true, %error, closed, "cannot accept connections; the open file limit may be too low");
     tokio::time::sleep(if closed { Duration::from_millis(1) } else { RETRY_DELAY }).await;
 }

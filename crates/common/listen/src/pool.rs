@@ -1,20 +1,25 @@
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 
+use crate::activity::{Activity, AfterWork};
 use crate::connection_groups::ConnectionGroups;
 use crate::limits::SlotLimits;
 
 /// The number of connections that each authenticated client is guaranteed to keep when the pool is full.
 const FAIR_SHARE: usize = 32;
 
-/// The pool of open connections.
+/// A table of open connections. When it is full, the client with the most connections loses its oldest one that is not [`Busy`].
 #[derive(Debug, Clone)]
-pub(crate) struct Pool {
+pub struct Pool {
     limits: SlotLimits,
     open: Arc<Mutex<PoolState>>,
+    /// The number of busy connections.
+    busy: Arc<AtomicUsize>,
 }
 
 /// The open connections of a [`Pool`].
@@ -23,9 +28,9 @@ struct PoolState {
     /// The next connection ID.
     next: u64,
     /// Connections whose clients have not authenticated, by [`network`].
-    unauthenticated: ConnectionGroups<IpAddr, Weak<ConnectionSlot>>,
+    unauthenticated: ConnectionGroups<IpAddr, Arc<Activity>>,
     /// Connections of authenticated clients, by the client's name.
-    authenticated: ConnectionGroups<Arc<str>, Weak<ConnectionSlot>>,
+    authenticated: ConnectionGroups<Arc<str>, Arc<Activity>>,
     /// The number of connections that are never evicted.
     trusted: usize,
 }
@@ -37,8 +42,12 @@ pub struct ConnectionSlot {
     number: u64,
     network: IpAddr,
     owner: OnceLock<Owner>,
-    task: OnceLock<AbortHandle>,
+    activity: Arc<Activity>,
 }
+
+/// Work in progress on a connection, such as a request. The connection is not evicted until all these values are dropped.
+#[derive(Debug)]
+pub struct Busy(Arc<ConnectionSlot>);
 
 /// The authenticated client that a connection belongs to.
 #[derive(Debug)]
@@ -73,63 +82,132 @@ impl PoolState {
 }
 
 impl Pool {
-    pub(crate) fn new(limits: SlotLimits) -> Self {
+    /// Creates a pool with at most `connections` slots, of which unauthenticated clients get a quarter. The number is reduced if the
+    /// process may not open as many files.
+    pub fn new(connections: usize) -> Self {
+        Self::with_limits(SlotLimits::new(connections, false))
+    }
+
+    /// Creates a pool without limits of its own, for [`Self::admit_within`].
+    pub fn unlimited() -> Self {
+        Self::with_limits(SlotLimits::within(usize::MAX, true))
+    }
+
+    pub(crate) fn with_limits(limits: SlotLimits) -> Self {
         let open = PoolState {
             next: 0,
             unauthenticated: ConnectionGroups::new(),
             authenticated: ConnectionGroups::new(),
             trusted: 0,
         };
-        Self { limits, open: Arc::new(Mutex::new(open)) }
+        Self { limits, open: Arc::new(Mutex::new(open)), busy: Arc::default() }
     }
 
     fn open(&self) -> MutexGuard<'_, PoolState> {
         self.open.lock()
     }
 
-    /// Gives a slot to a new connection. If none is free, another unauthenticated connection is closed.
-    pub(crate) fn admit(&self, address: IpAddr) -> Arc<ConnectionSlot> {
+    /// True if no connection has a slot.
+    pub fn is_empty(&self) -> bool {
+        let open = self.open();
+        open.unauthenticated.count() + open.authenticated_count() == 0
+    }
+
+    /// Returns the number of busy connections. This takes no lock.
+    pub fn busy_count(&self) -> usize {
+        self.busy.load(Relaxed)
+    }
+
+    /// Gives a slot to a new connection. If none is free, another unauthenticated connection is closed. Nobody is refused, so the caller
+    /// must limit the number of connections that are busy.
+    pub fn admit(&self, address: IpAddr) -> Arc<ConnectionSlot> {
         let mut open = self.open();
         let unauthenticated = open.unauthenticated.count();
         let is_full = unauthenticated >= self.limits.unauthenticated
             || unauthenticated + open.authenticated_count() >= self.limits.all;
-        let evicted = if is_full { open.unauthenticated.evict(0) } else { None };
+        let evicted = if is_full { open.unauthenticated.evict(0, try_evict) } else { None };
+        self.insert(open, address, evicted)
+    }
+
+    /// Gives one of `slots` slots to a new connection of a listener whose clients never authenticate. If its [`network`] has `share`
+    /// connections already, one of those is closed. Returns `None` if all connections that could make room are busy.
+    pub fn admit_within(&self, address: IpAddr, slots: usize, share: usize) -> Option<Arc<ConnectionSlot>> {
+        let network = network(address);
+        let mut open = self.open();
+        let evicted = if open.unauthenticated.count_of(&network) >= share {
+            Some(open.unauthenticated.evict_from(&network, try_evict)?)
+        } else if open.unauthenticated.count() >= slots {
+            Some(open.unauthenticated.evict(0, try_evict)?)
+        } else {
+            None
+        };
+        Some(self.insert(open, address, evicted))
+    }
+
+    fn insert(
+        &self,
+        mut open: MutexGuard<'_, PoolState>,
+        address: IpAddr,
+        evicted: Option<Arc<Activity>>,
+    ) -> Arc<ConnectionSlot> {
         let slot = Arc::new(ConnectionSlot {
             pool: self.clone(),
             number: open.next,
             network: network(address),
             owner: OnceLock::new(),
-            task: OnceLock::new(),
+            activity: Arc::default(),
         });
         open.next += 1;
-        open.unauthenticated.insert(slot.network, slot.number, Arc::downgrade(&slot));
+        open.unauthenticated.insert(&slot.network, slot.number, Arc::clone(&slot.activity));
         drop(open);
         close(evicted);
         slot
     }
 
-    /// Closes an unauthenticated connection. Returns false if there is none.
+    /// Closes an unauthenticated connection. Returns false if none is idle.
     pub(crate) fn close_one(&self) -> bool {
-        let evicted = self.open().unauthenticated.evict(0);
+        let evicted = self.open().unauthenticated.evict(0, try_evict);
         let is_found = evicted.is_some();
         close(evicted);
         is_found
     }
 }
 
+fn try_evict(activity: &Arc<Activity>) -> bool {
+    activity.try_evict()
+}
+
 /// Closes a connection. The pool must not be locked, because dropping the last reference to a slot locks it.
-fn close(slot: Option<Weak<ConnectionSlot>>) {
-    let Some(slot) = slot.and_then(|slot| slot.upgrade()) else { return };
-    if let Some(task) = slot.task.get() {
-        task.abort();
+fn close(evicted: Option<Arc<Activity>>) {
+    if let Some(activity) = evicted {
+        tracing::info!(throttled = true, "at the connection limit; closing an idle connection for a new one");
+        activity.abort();
     }
 }
 
 impl ConnectionSlot {
-    /// Records the task that serves the connection, so that it can be aborted.
-    pub(crate) fn set_task(&self, task: AbortHandle) {
-        // The task is set only once, by the listener that has started it.
-        let _ = self.task.set(task);
+    /// Records the task that serves the connection. An eviction aborts it, which must close the socket.
+    pub fn set_task(&self, task: AbortHandle) {
+        self.activity.set_task(task);
+    }
+
+    /// Protects the connection from eviction until the result is dropped. This takes no lock.
+    pub fn busy(self: &Arc<Self>) -> Busy {
+        if self.activity.begin() {
+            self.pool.busy.fetch_add(1, Relaxed);
+        }
+        Busy(Arc::clone(self))
+    }
+
+    /// Makes a connection that an eviction has skipped a candidate again.
+    fn restore(&self) {
+        let mut open = self.pool.open();
+        self.activity.clear_skipped();
+        match self.owner.get() {
+            None => open.unauthenticated.restore(&self.network, self.number),
+            Some(Owner::Named(name)) => open.authenticated.restore(name, self.number),
+            Some(Owner::Trusted) => {}
+        }
     }
 
     /// True once the client has authenticated.
@@ -160,12 +238,12 @@ impl ConnectionSlot {
         }
         let mut open = self.pool.open();
         let is_full = open.authenticated_count() >= slots;
-        let evicted = if is_full { open.authenticated.evict(FAIR_SHARE) } else { None };
+        let evicted = if is_full { open.authenticated.evict(FAIR_SHARE, try_evict) } else { None };
         if is_full && evicted.is_none() && owner.is_some() {
             return Err(Full { slots });
         }
         // The connection is missing here if another request was faster, or if it is being closed.
-        if let Some(slot) = open.unauthenticated.remove(&self.network, self.number) {
+        if let Some(activity) = open.unauthenticated.remove(&self.network, self.number) {
             let owner = match owner {
                 None => {
                     open.trusted += 1;
@@ -173,7 +251,7 @@ impl ConnectionSlot {
                 }
                 Some(name) => {
                     let name: Arc<str> = name.into();
-                    open.authenticated.insert(Arc::clone(&name), self.number, slot);
+                    open.authenticated.insert(&name, self.number, activity);
                     Owner::Named(name)
                 }
             };
@@ -200,12 +278,36 @@ impl Drop for ConnectionSlot {
     }
 }
 
+impl Busy {
+    /// True if the connection was evicted just before the work began. It is about to be closed, so the work should not be done.
+    pub fn is_too_late(&self) -> bool {
+        self.0.activity.is_evicted()
+    }
+}
+
+impl Clone for Busy {
+    fn clone(&self) -> Self {
+        self.0.busy()
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        match self.0.activity.end() {
+            AfterWork::Busy => return,
+            AfterWork::Idle => {}
+            AfterWork::IdleAndSkipped => self.0.restore(),
+        }
+        self.0.pool.busy.fetch_sub(1, Relaxed);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn pool(unauthenticated: usize, authenticated: usize) -> Pool {
-        Pool::new(SlotLimits { all: unauthenticated + authenticated, unauthenticated, authenticated })
+        Pool::with_limits(SlotLimits { all: unauthenticated + authenticated, unauthenticated, authenticated })
     }
 
     fn counts(pool: &Pool) -> (usize, usize, usize) {
@@ -242,7 +344,7 @@ mod tests {
 
     #[test]
     fn unauthenticated_clients_may_use_all_free_slots_without_tls() {
-        let pool = Pool::new(SlotLimits::within(16, true));
+        let pool = Pool::with_limits(SlotLimits::within(16, true));
         let address = IpAddr::from([127, 0, 0, 1]);
         let others: Vec<_> = (0..20).map(|_| pool.admit(address)).collect();
         assert_eq!(counts(&pool), (16, 0, 0));
@@ -262,6 +364,66 @@ mod tests {
         assert_eq!(Vec::from_iter(machines), [true, true, true, false]);
         let users = slots[4..].iter().map(|slot| slot.authenticate_user("user vera").is_ok());
         assert_eq!(Vec::from_iter(users), [true, true, false]);
+    }
+
+    fn evicted(slots: &[Arc<ConnectionSlot>]) -> Vec<usize> {
+        (0..slots.len()).filter(|at| slots[*at].activity.is_evicted()).collect()
+    }
+
+    #[test]
+    fn a_busy_connection_stays_until_it_is_idle_again() {
+        let pool = Pool::unlimited();
+        let admit = |host| pool.admit_within([192, 0, 2, host].into(), 3, 3);
+        let mut slots = Vec::from([1, 1, 2].map(|host| admit(host).unwrap()));
+        let request = slots[0].busy();
+        let response = request.clone();
+        drop(request);
+        slots.extend(admit(3));
+        assert_eq!(evicted(&slots), [1]);
+        assert!(slots[1].busy().is_too_late() && !response.is_too_late());
+
+        let others = [slots[2].busy(), slots[3].busy()];
+        assert_eq!(pool.busy_count(), 3);
+        assert!(admit(4).is_none());
+        drop(response);
+        slots.extend(admit(4));
+        assert_eq!(evicted(&slots), [0, 1]);
+        drop((others, slots));
+        assert!(pool.is_empty() && pool.busy_count() == 0);
+    }
+
+    #[test]
+    fn a_client_with_its_whole_share_replaces_only_its_own_connections() {
+        let pool = Pool::unlimited();
+        let admit = |address: &str| pool.admit_within(address.parse().unwrap(), 8, 2);
+        let mut slots = Vec::from(["192.0.2.1", "2001:db8::1", "2001:db8::2"].map(|address| admit(address).unwrap()));
+        let _first = slots[1].busy();
+        slots.extend(admit("2001:db8::3"));
+        assert_eq!(evicted(&slots), [2]);
+        let _second = slots[3].busy();
+        assert!(admit("2001:db8::4").is_none() && admit("192.0.2.1").is_some());
+    }
+
+    #[test]
+    fn a_user_with_very_many_connections_keeps_the_busy_ones() {
+        let pool = pool(2, FAIR_SHARE + 2);
+        let keep = |owner| {
+            let slot = pool.admit([127, 0, 0, 1].into());
+            slot.authenticate(Some(owner)).map(|()| slot)
+        };
+        let vera: Vec<_> = (0..FAIR_SHARE + 2).map(|_| keep("user vera").unwrap()).collect();
+        let _push = vera[0].busy();
+        let _other = keep("user otto").unwrap();
+        assert_eq!(evicted(&vera), [1]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_is_evicted_before_it_has_a_task_is_closed() {
+        let pool = pool(1, 1);
+        let [first, _second] = [1, 2].map(|host| pool.admit([192, 0, 2, host].into()));
+        let task = tokio::spawn(async {});
+        first.set_task(task.abort_handle());
+        assert!(task.await.unwrap_err().is_cancelled());
     }
 
     #[test]

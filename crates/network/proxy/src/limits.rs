@@ -1,26 +1,36 @@
 //! Per-client concurrency limits and rate limits.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
+use icefield_listen::{Busy, ConnectionSlot, Pool, network};
 use icefield_spec::{Gateway, RateLimit, ServiceName};
 use parking_lot::Mutex;
 
-/// Returns the key under which a client is counted: its address, or its /64 prefix for IPv6.
-pub(crate) fn client_key(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => address,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+/// Gives a client's connection one of [`Gateway::connections`] slots of `pool`, if need be that of an idle one. A client may hold a quarter
+/// of them, and a trusted proxy all.
+pub(crate) fn admit(pool: &Pool, address: IpAddr, gateway: &Gateway) -> Option<Arc<ConnectionSlot>> {
+    let share = client_share(address, gateway, 4);
+    let slot = pool.admit_within(address, gateway.connections as usize, share as usize);
+    if slot.is_none() {
+        tracing::warn!(throttled = true, client = %address, "refusing a connection: at the limit, and no other is idle");
     }
+    slot
+}
+
+/// Returns the number of slots that a client may hold: one of `parts` parts, or all for a trusted proxy.
+fn client_share(address: IpAddr, gateway: &Gateway, parts: u32) -> u32 {
+    let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
+    if is_proxy { gateway.connections } else { gateway.connections.div_ceil(parts) }
 }
 
 /// The party whose share a slot counts against. In the mesh that is the called service, because all callers of a node share its address.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum SlotHolder {
-    /// A client, by its [`client_key`].
+    /// A client, by its [`network`].
     Client(IpAddr),
     /// The calls from this node to a service.
     Outbound(ServiceName),
@@ -28,7 +38,7 @@ pub(crate) enum SlotHolder {
     Inbound(ServiceName),
 }
 
-/// Counts open connections, streams or sessions, in total and per holder.
+/// Counts what is never evicted, in total and per holder: HTTP/2 streams, UDP sessions, or the connections of the mesh.
 #[derive(Default)]
 pub(crate) struct Slots(Arc<Mutex<Counts>>);
 
@@ -39,39 +49,68 @@ struct Counts {
 }
 
 /// A permit for one connection, stream or session. Dropping it releases the permit.
-pub(crate) struct Slot {
+pub(crate) struct Permit {
     counts: Arc<Mutex<Counts>>,
     holder: SlotHolder,
+}
+
+/// The slot of a connection.
+pub(crate) struct Slot {
+    kind: SlotKind,
     /// The address of the peer.
     pub(crate) address: IpAddr,
     /// The number of responses on the connection that the client has not read yet.
     pub(crate) unread: Arc<AtomicU32>,
 }
 
+enum SlotKind {
+    Client(Arc<ConnectionSlot>),
+    Mesh(Permit),
+}
+
+impl Slot {
+    /// Wraps the result of [`admit`].
+    pub(crate) fn of_client(slot: Arc<ConnectionSlot>, address: IpAddr) -> Self {
+        Self { kind: SlotKind::Client(slot), address, unread: Arc::default() }
+    }
+
+    /// Protects the connection from eviction until the result is dropped; `None` in the mesh, which evicts no authenticated caller.
+    pub(crate) fn busy(&self) -> Option<Busy> {
+        match &self.kind {
+            SlotKind::Client(slot) => Some(slot.busy()),
+            SlotKind::Mesh(_) => None,
+        }
+    }
+}
+
 impl Slots {
-    /// Acquires one of [`Gateway::connections`] slots. A client may hold a quarter of them, and a trusted proxy all.
-    pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
-        self.take_for(SlotHolder::Client(client_key(address)), address, gateway)
+    /// Acquires one of [`Gateway::connections`] permits for a UDP session. A client may hold a quarter of them.
+    pub(crate) fn take_session(&self, address: IpAddr, gateway: &Gateway) -> Option<Permit> {
+        self.acquire(SlotHolder::Client(network(address)), gateway, client_share(address, gateway, 4))
     }
 
-    /// Acquires a slot for `holder`. A service gets one while it holds fewer than are free ("dynamic thresholds", Choudhury and Hahne,
-    /// 1998), so that busy services leave room for the others.
+    /// Acquires a slot for a connection of the mesh.
     pub(crate) fn take_for(&self, holder: SlotHolder, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
-        self.acquire(holder, address, gateway, gateway.connections.div_ceil(4))
+        let permit = self.acquire(holder, gateway, 0)?;
+        Some(Slot { kind: SlotKind::Mesh(permit), address, unread: Arc::default() })
     }
 
-    /// Acquires a slot for an HTTP/2 stream on `connection`. A client may hold an eighth of them, since each can take a mesh connection.
-    pub(crate) fn take_stream(&self, connection: &Slot, gateway: &Gateway) -> Option<Slot> {
-        self.acquire(connection.holder.clone(), connection.address, gateway, gateway.connections.div_ceil(8))
+    /// Acquires a permit for an HTTP/2 stream on `connection`. A client may hold an eighth of them, since each can take a mesh connection.
+    pub(crate) fn take_stream(&self, connection: &Slot, gateway: &Gateway) -> Option<Permit> {
+        let holder = match &connection.kind {
+            SlotKind::Client(_) => SlotHolder::Client(network(connection.address)),
+            SlotKind::Mesh(permit) => permit.holder.clone(),
+        };
+        self.acquire(holder, gateway, client_share(connection.address, gateway, 8))
     }
 
-    fn acquire(&self, holder: SlotHolder, address: IpAddr, gateway: &Gateway, client_limit: u32) -> Option<Slot> {
-        let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
+    /// A service gets a permit while it holds fewer than are free ("dynamic thresholds", Choudhury and Hahne, 1998), so that busy services
+    /// leave room for the others.
+    fn acquire(&self, holder: SlotHolder, gateway: &Gateway, client_limit: u32) -> Option<Permit> {
         let mut counts = self.0.lock();
         let own = counts.by_holder.get(&holder).copied().unwrap_or(0);
         let free = gateway.connections.saturating_sub(counts.all);
         let limit = match holder {
-            SlotHolder::Client(_) if is_proxy => gateway.connections,
             SlotHolder::Client(_) => client_limit,
             SlotHolder::Outbound(_) | SlotHolder::Inbound(_) => free,
         };
@@ -80,7 +119,7 @@ impl Slots {
         }
         counts.all += 1;
         counts.by_holder.insert(holder.clone(), own + 1);
-        Some(Slot { counts: Arc::clone(&self.0), holder, address, unread: Arc::default() })
+        Some(Permit { counts: Arc::clone(&self.0), holder })
     }
 
     pub(crate) fn used(&self) -> u32 {
@@ -92,7 +131,7 @@ impl Slots {
     }
 }
 
-impl Drop for Slot {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
         counts.all -= 1;
@@ -120,7 +159,7 @@ impl RateLimiter {
     /// Counts a request. If it exceeds the limit, returns the time until the client may retry.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
         let mut refilled_at = self.refilled_at.lock();
-        let key = (route, client_key(address));
+        let key = (route, network(address));
         let known = refilled_at.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
@@ -150,10 +189,10 @@ mod tests {
         let gateway =
             Gateway { connections: 8, trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()], ..Gateway::default() };
         let slots = Slots::default();
-        let take = |address: &str| slots.take(address.parse().unwrap(), &gateway);
+        let take = |address: &str| slots.take_session(address.parse().unwrap(), &gateway);
         let own = ["2001:db8::1", "2001:db8::2", "2001:db8::3"].map(take);
         assert_eq!(own.each_ref().map(Option::is_some), [true, true, false]);
-        let rest: Vec<Slot> = std::iter::from_fn(|| take("10.0.0.1")).collect();
+        let rest: Vec<Permit> = std::iter::from_fn(|| take("10.0.0.1")).collect();
         assert_eq!(rest.len(), 6);
         assert!(take("192.0.2.1").is_none());
         drop((own, rest));

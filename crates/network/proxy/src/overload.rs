@@ -10,11 +10,11 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use icefield_listen::network;
 use icefield_spec::Bytes;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::limits::client_key;
 use crate::worker::Proxy;
 
 /// The interval at which memory usage is polled.
@@ -30,7 +30,7 @@ pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>)
 
 impl ClientTasks {
     pub(crate) fn add(&self, address: IpAddr, unread: Arc<AtomicU32>, task: AbortHandle) {
-        self.0.lock().push((client_key(address), unread, task));
+        self.0.lock().push((network(address), unread, task));
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::balancer::MAX_ATTEMPTS;
 use crate::half_close;
-use crate::limits::Slot;
+use crate::limits::{Permit, Slot};
 use crate::listener::allow_backpressure;
 use crate::on_demand::HeldRequest;
 use crate::replica::Load;
@@ -29,11 +29,22 @@ const MAX_PACKET: usize = 1 << 16;
 /// Relays a client's connection to a replica, until both directions are closed.
 pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: TcpStream, slot: Slot) {
     let start = Instant::now();
+    let connecting = slot.busy();
     let Some((load, mut replica)) = connect(&proxy, &port, slot.address).await else { return };
+    drop(connecting);
     let timeout = proxy.table().streams.get(&*port).and_then(|(_, balancer)| half_close::timeout_for(balancer));
     allow_backpressure(&replica);
+    let relay = async {
+        // The protocol is unknown, so the connection counts as idle only until either side has sent something.
+        tokio::select! {
+            () = until_input(&client) => {}
+            () = until_input(&replica) => {}
+        }
+        let _busy = slot.busy();
+        half_close::relay(&mut client, &mut replica, timeout).await
+    };
     let bytes = tokio::select! {
-        bytes = half_close::relay(&mut client, &mut replica, timeout) => bytes,
+        bytes = relay => bytes,
         _ = load.0.node_down.wait() => 0,
     };
     if proxy.table().gateway.access_log {
@@ -42,6 +53,12 @@ pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: Tcp
         let time = start.elapsed().as_millis();
         proxy.log.add(format_args!("client={client} port={port} bytes={bytes} ms={time} to={to}"));
     }
+}
+
+/// Waits until the peer has sent a byte, or has closed the connection.
+async fn until_input(socket: &TcpStream) {
+    // After an error, the relay finds the connection closed.
+    let _ = socket.peek(&mut [0]).await;
 }
 
 async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, TcpStream)> {
@@ -81,7 +98,7 @@ struct Session {
     /// True if the kernel has reported that nothing listens at the replica's port.
     has_failed: AtomicBool,
     load: Load,
-    _slot: Slot,
+    _permit: Permit,
 }
 
 /// Relays the packets at a port. All packets from one address go to the same replica for as long as that is healthy.
@@ -129,7 +146,7 @@ pub(crate) async fn relay_udp(proxy: Arc<Proxy>, port: String, front: UdpSocket)
 fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     let table = proxy.table();
     let (_, balancer) = table.streams.get(port).filter(|(rules, _)| rules.admit(client))?;
-    let slot = proxy.sessions.take(client, &table.gateway)?;
+    let permit = proxy.sessions.take_session(client, &table.gateway)?;
     let load = balancer.pick(&[], Instant::now())?;
     let any: IpAddr =
         if load.0.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -142,7 +159,7 @@ fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     let socket =
         open().inspect_err(|error| tracing::warn!(throttled = true, port, %error, "cannot open a UDP session")).ok()?;
     let (is_active, has_failed) = Default::default();
-    Some(Session { socket, is_active, has_failed, load, _slot: slot })
+    Some(Session { socket, is_active, has_failed, load, _permit: permit })
 }
 
 /// Relays a replica's packets to the client, until the session is idle or the route changes. Returns the client's address.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use icefield_listen::Pool;
 use icefield_spec::{Bytes, Gateway, Mesh};
 use rustix::net::{SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -18,7 +19,7 @@ use crate::access_log::AccessLog;
 use crate::balancer::Balancer;
 use crate::config_watcher::ConfigWatcher;
 use crate::http::Role;
-use crate::limits::{SlotHolder, Slots};
+use crate::limits::{self, Slot, SlotHolder, Slots};
 use crate::listener::{Listener, allow_backpressure};
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
@@ -37,11 +38,10 @@ pub(crate) struct Proxy {
     /// The HTTPS port, if any.
     pub(crate) https_port: Option<u16>,
     pub(crate) log: AccessLog,
-    /// The open TCP connections.
-    pub(crate) connections: Slots,
-    /// Inbound mesh connections that have not authenticated yet. They are counted separately, so that they cannot starve authenticated
-    /// ones.
-    pub(crate) unauthenticated: Slots,
+    /// The TCP connections of a gateway's clients, or the inbound connections of the mesh until they have authenticated.
+    clients: Pool,
+    /// The connections of the mesh. They are counted separately, so that unauthenticated ones cannot starve them.
+    pub(crate) mesh_connections: Slots,
     pub(crate) denials: mesh::Denials,
     /// The in-flight HTTP/2 streams.
     pub(crate) streams: Slots,
@@ -78,7 +78,8 @@ impl Proxy {
         if !table.is_multi_tenant {
             return false;
         }
-        let used = self.connections.used().max(self.streams.used());
+        // Idle connections count as free, because they are evicted.
+        let used = u32::try_from(self.clients.busy_count()).unwrap_or(u32::MAX).max(self.streams.used());
         let free = table.gateway.connections.saturating_sub(used);
         used > free && balancer.load() > free
     }
@@ -114,8 +115,8 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         table,
         https_port: https.map(|address| address.port()),
         log: AccessLog::start(log)?,
-        connections: Slots::default(),
-        unauthenticated: Slots::default(),
+        clients: Pool::unlimited(),
+        mesh_connections: Slots::default(),
         denials: mesh::Denials::default(),
         streams: Slots::default(),
         sessions: Slots::default(),
@@ -180,7 +181,7 @@ async fn serve(
         // A task that has panicked has closed its sockets, too.
         let _ = table_watcher.await;
     }
-    while !proxy.unauthenticated.is_empty() || !proxy.connections.is_empty() {
+    while !proxy.clients.is_empty() || !proxy.mesh_connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -189,8 +190,8 @@ async fn serve(
 async fn send_heartbeats(proxy: Arc<Proxy>, config_watcher: std::thread::JoinHandle<()>) {
     // A worker whose routes are no longer updated must be replaced, too.
     while !config_watcher.is_finished() {
-        // Each request needs these locks, so a worker in which one is stuck counts as hung, too.
-        let _ = (proxy.table(), proxy.connections.is_empty());
+        // Each connection needs these locks, so a worker in which one is stuck counts as hung, too.
+        let _ = (proxy.table(), proxy.clients.is_empty(), proxy.mesh_connections.is_empty());
         handover::send_heartbeat(io::stdin());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -199,15 +200,9 @@ async fn send_heartbeats(proxy: Arc<Proxy>, config_watcher: std::thread::JoinHan
 /// Runs the accept loop for the listener of the named `port`.
 pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpListener) {
     loop {
-        match listener.accept().await {
-            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
-            Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
-            // Usually file descriptor exhaustion, which clears as connections close.
-            Err(error) => {
-                tracing::warn!(throttled = true, %port, %error, "cannot accept connections");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        }
+        let (socket, peer) = icefield_listen::accept(listener, &proxy.clients).await;
+        // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
+        spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical());
     }
 }
 
@@ -222,22 +217,25 @@ pub(crate) fn spawn_connection(
     if &**port == Mesh::OUTBOUND_PORT_NAME {
         let target = mesh::original_destination(&socket, &table.mesh)?;
         let holder = SlotHolder::Outbound(table.mesh.service_at(target)?.clone());
-        let slot = proxy.connections.take_for(holder, peer, &table.gateway)?;
+        let slot = proxy.mesh_connections.take_for(holder, peer, &table.gateway)?;
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }
-    let slot = match &**port {
+    let pooled = match &**port {
         Mesh::NAME => {
-            proxy.unauthenticated.take(peer, &Gateway { connections: MAX_PENDING_HANDSHAKES, ..Gateway::default() })
+            limits::admit(&proxy.clients, peer, &Gateway { connections: MAX_PENDING_HANDSHAKES, ..Gateway::default() })
         }
-        _ => proxy.connections.take(peer, &table.gateway),
+        _ => limits::admit(&proxy.clients, peer, &table.gateway),
     }?;
     allow_backpressure(&socket);
     let own = Arc::clone(&proxy);
+    let slot = Slot::of_client(Arc::clone(&pooled), peer);
     let client = (peer, Arc::clone(&slot.unread));
-    Some(match &**port {
+    let task = match &**port {
         Mesh::NAME => tokio::spawn(mesh::serve_inbound(proxy, socket, slot)),
         Gateway::HTTP => own.spawn_client_task(client, http::serve_plain(proxy, socket, slot, Role::Gateway)),
         Gateway::HTTPS => own.spawn_client_task(client, http::serve_tls(proxy, socket, slot)),
         _ => own.spawn_client_task(client, stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
-    })
+    };
+    pooled.set_task(task.abort_handle());
+    Some(task)
 }

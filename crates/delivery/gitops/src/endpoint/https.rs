@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::process::ChildStdin;
 
-use super::Endpoint;
+use super::{Endpoint, MAX_CONNECTIONS};
 use crate::{GitPhase, GitRequest, GitService, Task};
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -33,7 +33,7 @@ type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIMITS: Limits = Limits {
-    connections: 2_048,
+    connections: MAX_CONNECTIONS,
     authentication_timeout: Duration::from_secs(20),
     head_timeout: Duration::from_secs(20),
     head_bytes: 16 << 10,
@@ -63,7 +63,7 @@ impl Host for GitHost {
     }
 }
 
-async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
+async fn handle(endpoint: &Endpoint, slot: &Arc<ConnectionSlot>, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let hook = head
         .uri
@@ -117,7 +117,11 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let input = session.child.stdin.take();
     let output = session.child.stdout.take();
     let received = tokio::spawn(forward_body(body, input, 2 * MAX_PACKAGE_SIZE as usize));
-    tokio::spawn(session.wait());
+    let busy = slot.busy();
+    tokio::spawn(async move {
+        session.wait().await;
+        drop(busy);
+    });
     // Finish the response only after the request, because git shows no status report if its upload is interrupted.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
         let mut buffer = BytesMut::with_capacity(64 << 10);

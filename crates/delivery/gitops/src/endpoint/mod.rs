@@ -28,6 +28,8 @@ pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
 use crate::{Directories, SessionRequest, Task};
 
+/// The maximum number of open connections of each transport.
+const MAX_CONNECTIONS: usize = 2_048;
 /// The maximum number of concurrent sessions, in total and per user.
 const MAX_SESSIONS: usize = 128;
 const MAX_SESSIONS_PER_USER: usize = 16;

@@ -1,6 +1,6 @@
 //! The built-in SSH server. It supports public key authentication and commands, and rejects PTYs, forwarding and subsystems.
 
-use std::net::{IpAddr, Shutdown};
+use std::net::Shutdown;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use icefield_api::operations::GetHostKeySeed;
 use icefield_api::{GitCredential, SshKey};
 use icefield_client::{Client, ClientError};
-use icefield_listen::network;
+use icefield_listen::{ConnectionSlot, Pool};
 use icefield_spec::Name;
 use parking_lot::Mutex;
 use russh::keys::ssh_key::private::Ed25519Keypair;
@@ -20,15 +20,11 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{ConcurrencyLimit, Endpoint, Permit, Principal};
+use super::{Endpoint, MAX_CONNECTIONS, Principal};
 use crate::Task;
 
 /// The authentication timeout, and the idle timeout of a connection with no running command.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The maximum number of unauthenticated connections, in total and per address.
-const MAX_UNAUTHENTICATED: (usize, usize) = (1_024, 64);
-/// The maximum number of authenticated connections, in total and per user.
-const MAX_AUTHENTICATED: (usize, usize) = (1_024, 128);
 
 /// The SSH host key of an endpoint.
 #[derive(Debug)]
@@ -70,29 +66,24 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     config.keepalive_interval = Some(Duration::from_secs(15));
     config.nodelay = true;
     let config = Arc::new(config);
-    let unauthenticated = ConcurrencyLimit::new(MAX_UNAUTHENTICATED.0, MAX_UNAUTHENTICATED.1);
-    let authenticated = ConcurrencyLimit::new(MAX_AUTHENTICATED.0, MAX_AUTHENTICATED.1);
+    let pool = Pool::new(MAX_CONNECTIONS);
+    icefield_listen::raise_backlog(&listener);
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            // Back off: the process is out of file descriptors.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let Some(slot) = unauthenticated.take(network(from.ip())) else { continue };
-        let endpoint = Arc::clone(&endpoint);
-        let authenticated = authenticated.clone();
+        let (stream, from) = icefield_listen::accept(&listener, &pool).await;
+        let slot = pool.admit(from.ip());
         let config = Arc::clone(&config);
         let connection = Connection {
-            endpoint,
-            authenticated,
-            slot: ConnectionPermit::Unauthenticated { _permit: slot },
+            endpoint: Arc::clone(&endpoint),
+            slot: Arc::clone(&slot),
+            key: None,
             activity: Arc::default(),
         };
-        tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             if let Err(error) = serve_connection(config, stream, connection).await {
                 tracing::debug!(%from, %error, "SSH connection failed");
             }
         });
+        slot.set_task(task.abort_handle());
     }
 }
 
@@ -100,8 +91,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
 async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
     stream.set_nodelay(true)?;
     let stream = stream.into_std()?;
-    // The SSH library runs the connection in its own task, which stops only when the socket closes.
-    let socket = stream.try_clone()?;
+    let _socket = ShutdownOnDrop(stream.try_clone()?);
     let activity = Arc::clone(&connection.activity);
     let idle = async {
         loop {
@@ -111,13 +101,20 @@ async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Co
             }
         }
     };
-    let ended = tokio::select! {
+    tokio::select! {
         ended = async { russh::server::run_stream(config, TcpStream::from_std(stream)?, connection).await?.await } => ended,
         ended = idle => ended,
-    };
-    // The client may have closed it already.
-    let _ = socket.shutdown(Shutdown::Both);
-    ended
+    }
+}
+
+/// Closes a connection when its task ends or is aborted. The SSH library runs it in a task of its own, which stops only with the socket.
+struct ShutdownOnDrop(std::net::TcpStream);
+
+impl Drop for ShutdownOnDrop {
+    fn drop(&mut self) {
+        // The client may have closed it already.
+        let _ = self.0.shutdown(Shutdown::Both);
+    }
 }
 
 /// Tracks a connection's commands, for the idle timeout.
@@ -140,16 +137,11 @@ impl Activity {
     }
 }
 
-/// The permit that a connection holds against the connection limits.
-enum ConnectionPermit {
-    Unauthenticated { _permit: Permit<IpAddr> },
-    Authenticated { key: SshKey, _permit: Permit<Option<Name>> },
-}
-
 struct Connection {
     endpoint: Arc<Endpoint>,
-    authenticated: ConcurrencyLimit<Option<Name>>,
-    slot: ConnectionPermit,
+    slot: Arc<ConnectionSlot>,
+    /// The client's key, once it has authenticated.
+    key: Option<SshKey>,
     activity: Arc<Activity>,
 }
 
@@ -175,8 +167,12 @@ impl Handler for Connection {
 
     async fn auth_publickey(&mut self, _: &str, proven: VerifiedPublicKey<'_>) -> Result<Auth, Self::Error> {
         let Some((key, principal)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
-        let Some(permit) = self.authenticated.take(principal.name()) else { return Ok(Auth::reject()) };
-        self.slot = ConnectionPermit::Authenticated { key, _permit: permit };
+        let user = principal.name();
+        if self.slot.authenticate(Some(user.as_ref().map_or("", Name::as_str))).is_err() {
+            tracing::warn!(throttled = true, "rejecting SSH key: too many authenticated connections");
+            return Ok(Auth::reject());
+        }
+        self.key = Some(key);
         Ok(Auth::Accept)
     }
 
@@ -186,8 +182,10 @@ impl Handler for Connection {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), Self::Error> {
-        if let ConnectionPermit::Authenticated { key, .. } = &self.slot {
-            tokio::spawn(handle_channel(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
+        if let Some(key) = &self.key {
+            let endpoint = Arc::clone(&self.endpoint);
+            let slot = Arc::clone(&self.slot);
+            tokio::spawn(handle_channel(endpoint, key.clone(), channel, slot, Arc::clone(&self.activity)));
             reply.accept().await;
         }
         Ok(())
@@ -227,7 +225,13 @@ impl Handler for Connection {
 }
 
 /// Waits for the command of a channel, and runs it in a session.
-async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
+async fn handle_channel(
+    endpoint: Arc<Endpoint>,
+    key: SshKey,
+    channel: Channel<Msg>,
+    slot: Arc<ConnectionSlot>,
+    activity: Arc<Activity>,
+) {
     let (mut from_client, to_client) = channel.split();
     let mut version_2 = false;
     let line = loop {
@@ -242,6 +246,7 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
         }
     };
     activity.change(1);
+    let busy = slot.busy();
     // Authenticate again: the key or the user's permissions may have been revoked since the connection opened.
     let started = match endpoint.identify(GitCredential::SshKey(key)).await {
         Ok(Some(principal)) => {
@@ -264,7 +269,8 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
             session.wait().await
         }
         Err(error) => {
-            drop(from_client);
+            // Only sessions are limited in number, and the client may never read this.
+            drop((from_client, busy));
             let _ = to_client.extended_data(1, format!("error: {error}\n").as_bytes()).await;
             1
         }

@@ -16,6 +16,7 @@ use super::incoming::IncomingBody;
 use super::pool::Lease;
 use super::request::Exchange;
 use super::rewind::RewindableBody;
+use super::unsent::UnsentData;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
@@ -184,10 +185,13 @@ impl ResponseBody {
 }
 
 impl Body for ResponseBody {
-    type Data = Bytes;
+    type Data = UnsentData;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<UnsentData>, BoxError>>> {
         if let Some(failure) = self.failure.take() {
             return Poll::Ready(Some(Err(failure)));
         }
@@ -207,7 +211,7 @@ impl Body for ResponseBody {
         match ready!(polled) {
             Some(Ok(frame)) => {
                 self.exchange.bytes += length(&frame);
-                Poll::Ready(Some(Ok(frame)))
+                Poll::Ready(Some(Ok(frame.map_data(|bytes| UnsentData::new(bytes, self.exchange.busy.clone())))))
             }
             // On an error, hyper drops its unsent data, and clients retry a request for which they received nothing.
             Some(Err(failure)) => {

@@ -23,6 +23,7 @@ use super::incoming::IncomingBody;
 use super::linger::Lingering;
 use super::pool::ClientId;
 use super::request::handle;
+use super::unsent::BusyUntilFlushed;
 use crate::affinity::Affinity;
 use crate::certificates::ACME_PROTOCOL;
 use crate::limits::Slot;
@@ -151,6 +152,7 @@ impl Connection {
     }
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
+        let stream = BusyUntilFlushed::new(stream, Arc::clone(&self));
         let own = Arc::clone(&self);
         // The future of a request is large, and the library would move it around and keep it for idle connections.
         let service = service_fn(move |request: Request<Incoming>| {

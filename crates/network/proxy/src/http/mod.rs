@@ -26,6 +26,7 @@ mod request;
 mod rewind;
 mod sticky;
 mod target;
+mod unsent;
 mod upgrade;
 mod upload_stall;
 mod upstream;

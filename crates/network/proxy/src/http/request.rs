@@ -10,6 +10,7 @@ use hyper::body::Body as _;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+use icefield_listen::Busy;
 use icefield_spec::{Bytes, Route, RouteAction};
 
 use super::body::{Content, RequestBody, ResponseBody};
@@ -21,7 +22,7 @@ use super::rejection::{Rejection, grpc_deadline_exceeded, page, redirect};
 use super::upgrade::Upgrade;
 use super::upstream::{self, Upstream};
 use super::{auth, compress, mesh, sticky, target};
-use crate::limits::Slot;
+use crate::limits::Permit;
 use crate::table::{Auth, Rule, Table};
 
 /// The path prefix of ACME HTTP-01 challenges (RFC 8555, 8.3).
@@ -46,8 +47,10 @@ pub(super) struct Exchange {
     pub(super) is_truncated: bool,
     is_waiting: bool,
     is_unread: bool,
-    /// The concurrency slot of an HTTP/2 request.
-    stream: Option<Slot>,
+    /// The concurrency permit of an HTTP/2 request.
+    stream: Option<Permit>,
+    /// Protects the connection from eviction.
+    pub(super) busy: Option<Busy>,
 }
 
 /// Handles a request.
@@ -105,6 +108,7 @@ impl Exchange {
         let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
         Self {
             revocable: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
+            busy: connection.slot.busy(),
             connection,
             client: peer.resolve_forwarded(&table.gateway.trusted_proxies, request.headers()),
             authority: target::authority(request),
@@ -152,6 +156,10 @@ impl Exchange {
         table: Arc<Table>,
         request: Box<Request<IncomingBody>>,
     ) -> Result<Response<Content>, Rejection> {
+        // A client retries a request whose connection closes before the response, so no replica may see this one.
+        if self.busy.as_ref().is_some_and(Busy::is_too_late) {
+            return Err(Rejection::Unreachable);
+        }
         if request.version() == Version::HTTP_2 {
             let stream = self.connection.proxy.streams.take_stream(&self.connection.slot, &table.gateway);
             if stream.is_none() || self.connection.is_abusive() {

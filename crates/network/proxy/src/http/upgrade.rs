@@ -92,6 +92,7 @@ impl Upgrade {
         let upstream = Arc::clone(&lease.load.0);
         let proxy = Arc::clone(&connection.proxy);
         let owner = (connection.slot.address, Arc::default());
+        let busy = connection.slot.busy();
         proxy.spawn_client_task(owner, async move {
             if let Ok((client, replica)) = tokio::try_join!(client, replica) {
                 let mut client = TokioIo::new(client);
@@ -103,7 +104,7 @@ impl Upgrade {
                 }
             }
             // Until here it counts as a connection of the client and as load of the replica.
-            drop((connection, lease));
+            drop((connection, lease, busy));
         });
         Ok(())
     }

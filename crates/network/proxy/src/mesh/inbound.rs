@@ -37,7 +37,7 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, handshak
     drop(handshake_slot);
     let Some(call) = call else { return reject(tunnel, UNREACHABLE).await };
     let table = proxy.table();
-    let slot = proxy.connections.take_for(SlotHolder::Inbound(call.service.clone()), peer, &table.gateway);
+    let slot = proxy.mesh_connections.take_for(SlotHolder::Inbound(call.service.clone()), peer, &table.gateway);
     let Some(slot) = slot else { return reject(tunnel, UNREACHABLE).await };
     let permission = call.permission(&table.mesh);
     if permission == Permission::Nothing && !call.deny(&proxy, &table.mesh, None) {
