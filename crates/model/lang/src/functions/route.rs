@@ -85,7 +85,12 @@ pub(crate) static ROUTE: Function = Function {
                 "None",
                 "The rate limit per client and node, in requests per s, m or h.",
             ),
-            optional("allow", "[\"10.0.0.0/8\"]", "None", "An allowlist of client addresses or CIDRs."),
+            optional(
+                "allow",
+                "[\"10.0.0.0/8\"]",
+                "None",
+                "An allowlist of client addresses or CIDRs. Only entries within the cluster network admit its addresses.",
+            ),
             optional("deny", "[\"203.0.113.7\"]", "[]", "A denylist of client addresses or CIDRs."),
             optional(
                 "auth",

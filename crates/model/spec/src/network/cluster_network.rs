@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::{IpRange, Name};
 
 /// The private network of a cluster. The first sixteenth of its range holds the virtual addresses of services, and the rest a /24
 /// for each node.
@@ -97,6 +97,23 @@ impl ClusterNetwork {
     pub const PREFIX_LENGTHS: RangeInclusive<u8> = 8..=20;
     /// The valid values of [`Self::mtu`].
     pub const MTUS: RangeInclusive<u16> = 576..=9_000;
+
+    /// Removes this network from those of `ranges` that are wider than it. A range within it stays.
+    pub(crate) fn exclude_from(&self, ranges: &mut Vec<IpRange>) {
+        let own = IpRange::from(self.range.trunc());
+        let split = |range: &IpRange| {
+            if range.prefix_len() >= own.prefix_len() || !range.contains(&own) {
+                return vec![*range];
+            }
+            // The rest consists of the other half of each network on the way up from this one.
+            let nested = std::iter::successors(Some(own), IpRange::supernet);
+            let nested = nested.take_while(|inner| inner.prefix_len() > range.prefix_len());
+            let other_half =
+                |inner: IpRange| inner.supernet()?.subnets(inner.prefix_len()).ok()?.find(|half| *half != inner);
+            nested.filter_map(other_half).collect()
+        };
+        *ranges = ranges.iter().flat_map(split).collect();
+    }
 
     fn blocks(&self) -> u32 {
         1 << 24_u8.saturating_sub(self.range.prefix_len())

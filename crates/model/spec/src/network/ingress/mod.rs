@@ -1,4 +1,5 @@
-//! The effective routes of gateways: their own, and on the shared gateway those that services declare.
+//! The effective routes of gateways: their own, and on the shared gateway those that services declare. Their address lists admit the
+//! cluster network only by ranges within it.
 //!
 //! Stacks are applied separately, so a route that was valid may lose its grant or its backend. The merge therefore never fails. It
 //! rejects single routes, and records why.
@@ -125,6 +126,7 @@ impl Ingress {
             if shared == Some(name) {
                 ingress.add_service_routes(spec, name, &mut gateway);
             }
+            exclude_cluster_network(spec, &mut gateway);
             if gateway != *declared {
                 ingress.gateways.insert(name.clone(), Arc::new(gateway));
             }
@@ -188,6 +190,18 @@ impl Ingress {
         let hash = Revision::of(&source).to_string();
         *secret = SecretName::new(&format!("route-{hash:.40}")).expect("hex digits are valid in a name");
         self.secrets.insert(secret.clone(), source);
+    }
+}
+
+/// Removes the cluster network from the wider ranges that a gateway trusts. Every team has addresses there, and whoever writes
+/// `10.0.0.0/8` means a private network of their own.
+fn exclude_cluster_network(spec: &Spec, gateway: &mut Gateway) {
+    let network = spec.network.unwrap_or_default();
+    let of_routes = gateway.routes.iter_mut().map(|route| &mut route.clients);
+    let of_streams = gateway.streams.values_mut().map(|stream| &mut stream.clients);
+    let allowed = of_routes.chain(of_streams).filter_map(|clients| clients.allow.as_mut());
+    for ranges in allowed.chain([&mut gateway.trusted_proxies]) {
+        network.exclude_from(ranges);
     }
 }
 

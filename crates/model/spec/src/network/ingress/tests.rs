@@ -1,6 +1,6 @@
 use super::hosts::label;
 use super::*;
-use crate::{Bytes, Cpu, IpRules, Objective, Port, Quota, Run, Service, StreamRoute, Unit};
+use crate::{Bytes, ClusterNetwork, Cpu, IpRange, IpRules, Objective, Port, Quota, Run, Service, StreamRoute, Unit};
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -213,4 +213,47 @@ fn an_slo_of_the_fleet_follows_a_pushed_service() {
     let spec = push(with_slo, "shop", &[("shop/web", None)]);
     assert!(spec.services["shop/web"].objectives.contains_key("up"));
     assert!(spec.with_stack(None, fleet(vec![], &[])).resolve().services["shop/web"].objectives.is_empty());
+}
+
+#[test]
+fn only_a_range_within_the_cluster_network_admits_its_addresses() {
+    let clients = [
+        "10.0.0.1",
+        "10.63.255.255",
+        "10.64.0.0",
+        "10.70.1.2",
+        "10.79.255.255",
+        "10.80.0.0",
+        "10.255.0.1",
+        "2001:db8::1",
+    ];
+    for (range, written, expected) in [
+        (None, &["10.0.0.0/8"][..], "yy---yy-"),
+        (None, &["10.70.1.2/8"], "yy---yy-"),
+        (None, &["0.0.0.0/0", "::/0"], "yy---yyy"),
+        (None, &["10.64.0.0/11"], "-----y--"),
+        (None, &["10.0.0.0/8", "10.64.0.0/12"], "yyyyyyy-"),
+        (None, &["10.0.0.0/8", "10.70.1.0/24"], "yy-y-yy-"),
+        (Some("10.0.0.0/16"), &["10.0.0.0/8"], "-yyyyyy-"),
+        (Some("172.24.0.0/14"), &["10.0.0.0/8"], "yyyyyyy-"),
+    ] {
+        let ranges: Vec<IpRange> = written.iter().map(|range| range.parse().unwrap()).collect();
+        let rules = IpRules { allow: Some(ranges.clone()), deny: Vec::new() };
+        let restricted = |pattern| vec![Route { clients: rules.clone(), ..route(pattern, "shop/admin") }];
+        let mut spec = fleet(restricted("own.test"), &[]);
+        spec.network = range.map(|range| ClusterNetwork { range: range.parse().unwrap(), ..ClusterNetwork::default() });
+        let gateway = Arc::make_mut(spec.services.get_mut("public").unwrap().gateway.as_mut().unwrap());
+        gateway.streams.insert(name("tcp-5432"), StreamRoute { to: Vec::new(), clients: rules.clone() });
+        gateway.trusted_proxies = ranges;
+
+        let spec = push(spec, "shop", &[("shop/admin", Some(restricted("/*")))]);
+        let gateway = spec.gateway(spec.shared_gateway().unwrap()).unwrap();
+        let proxies = IpRules { allow: Some(gateway.trusted_proxies.clone()), deny: Vec::new() };
+        for rules in
+            [&gateway.routes[0].clients, &gateway.routes[1].clients, &gateway.streams["tcp-5432"].clients, &proxies]
+        {
+            let admitted = clients.map(|client| if rules.admit(client.parse().unwrap()) { "y" } else { "-" });
+            assert_eq!(admitted.concat(), expected, "{written:?} with {range:?}");
+        }
+    }
 }
