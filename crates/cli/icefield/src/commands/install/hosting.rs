@@ -76,10 +76,11 @@ impl HostingArgs {
         if let Some(directory) = &self.acme_directory {
             let _ = write!(acme, ", directory = {}", quote(directory));
         }
-        let gateway = format!("gateway(\"public\", domain = {}, tls = acme({acme}))", quote(&domain));
+        let gateway = gateway_on(node, &domain, &acme);
         let file = format!(
             "# After a change, run `icefield apply {FLEET_FILE}`. Pushed applications keep running.\n\
-             cluster(\"main\")\nnode(\"{node}\")\n{gateway}\n{}",
+             cluster(\"main\")\nnode(\"{node}\")\n\
+             # Each node in `on` gets the TLS keys of all sites.\n{gateway}\n{}",
             network_for(&facts.addresses)
         );
         let evaluated = Source::generated(&std::env::current_dir()?, file.clone()).evaluate()?.map_err(|errors| {
@@ -112,6 +113,12 @@ impl HostingArgs {
         }
         Ok(keys)
     }
+}
+
+/// Returns the declaration of the shared gateway, with these arguments of `acme()`. It names its node, because every node with a replica
+/// gets the TLS keys.
+fn gateway_on(node: &Name, domain: &str, acme: &str) -> String {
+    format!("gateway(\"public\", on = {{\"node\": [\"{node}\"]}}, domain = {}, tls = acme({acme}))", quote(domain))
 }
 
 /// Returns the line that moves the cluster network out of the way of a machine with these addresses; empty if the default will do.
@@ -236,6 +243,19 @@ impl Hosting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_joins_later_runs_no_gateway() {
+        let gateway = gateway_on(&Name::new("first").unwrap(), "apps.test", "'ops@apps.test'");
+        let file = format!("cluster('main')\nnode('first')\nnode('second')\n{gateway}\n");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(FLEET_FILE), file).unwrap();
+        let loader = icefield_lang::DirectoryLoader::new(directory.path(), 1 << 10);
+        let evaluation = icefield_lang::evaluate(FLEET_FILE, &loader, &Default::default(), &Default::default());
+        let spec = evaluation.spec.unwrap_or_else(|| panic!("{:?}", evaluation.diagnostics));
+        let selector = &spec.services["public"].rules.require["node"];
+        assert_eq!(["first", "second"].map(|node| selector.admits(Some(node))), [true, false]);
+    }
 
     #[test]
     fn a_machine_in_the_default_range_of_the_cluster_network_gets_another() {

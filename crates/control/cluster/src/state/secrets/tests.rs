@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutState, SecretValue};
 use icefield_secrets::{ClusterKey, ServerKey};
-use icefield_spec::{Job, Schedule, SecretVersion, Spec};
+use icefield_spec::{Acme, AcmeChallenge, Gateway, GatewayTls, Job, Run, Schedule, SecretVersion, Spec};
 
 use super::{Grant, KeyRecord, SecretId, SecretStep};
 use crate::state::sample::{Sample, name, rejection_message, spec, time};
@@ -325,4 +325,30 @@ fn an_apply_generates_only_missing_secrets_of_its_own_stack_and_namespaces() {
     assert_eq!(sample.state.secrets_to_generate(&spec, &BTreeSet::new(), None), [id("new")].into());
     assert!(sample.state.secrets_to_generate(&spec, &[name("shop")].into(), None).is_empty());
     assert!(sample.state.secrets_to_generate(&spec, &BTreeSet::new(), Some(&"shop".parse().unwrap())).is_empty());
+}
+
+#[test]
+fn only_nodes_with_a_replica_of_a_gateway_get_its_tls_keys() {
+    let issued = format!("{}shop", Acme::secret_prefix(&name("public")));
+    let acme =
+        Acme { email: "ops@a.test".into(), directory: Acme::LETS_ENCRYPT.into(), challenge: AcmeChallenge::Http };
+    for (tls, secret) in
+        [(GatewayTls::Secrets { secrets: vec![name("site")] }, "site"), (GatewayTls::Acme(acme), &issued)]
+    {
+        let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[]));
+        let (key, _) = with_key(&mut sample);
+        sample.done(set(&key, secret, "a key"));
+        let mut declared = spec(&["n1", "n2"], &[("public", "a", 0), ("api", "a", 1)]);
+        let service = declared.services.get_mut("public").unwrap();
+        service.daemon = true;
+        service.unit.run = Run::Gateway {};
+        service.gateway = Some(Gateway { tls: Some(tls), domain: Some("a.test".into()), ..Gateway::default() }.into());
+        sample.done(apply(&declared));
+        let readable = |sample: &Sample| ["n1", "n2"].map(|node| view::secrets_of(&sample.state, &name(node)).len());
+        sample.place("api/0", "n2");
+        sample.place("public/0", "n1");
+        assert_eq!(readable(&sample), [1, 0]);
+        sample.remove("public/0");
+        assert_eq!(readable(&sample), [0, 0]);
+    }
 }
