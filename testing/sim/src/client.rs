@@ -160,7 +160,7 @@ impl Client {
         let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: value.clone() };
         let floor = self.history.ask();
         let subject = format!("secret {id}");
-        let step = SecretStep::Set { id, sealed, by: "user anna".into() };
+        let step = SecretStep::Set { id, sealed, team: None, by: "user anna".into() };
         if let WriteResult::Done(Applied::Done(version), at) =
             self.write(&Command::Secret { at: Timestamp::EPOCH, step }).await
         {

@@ -118,11 +118,6 @@ fn teams_are_isolated_from_each_other() {
     anna.refused("shop", "main main:staging", "--namespace shop");
     assert_eq!(anna.ssh(&[], "logs shop-staging/web").stdout, "for-staging\n");
 
-    assert_eq!(set("shop-qa-one"), Some(0));
-    let capturing =
-        cluster.environment.run(["auth", "token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
-    assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
-
     anna.commit(&[("icefield.star", &declaring("a"))]);
     anna.refused("shop-eu", "main:other", "may only use namespaces");
     anna.refused("shop", "main:eu main:eu-x", "belongs to another team");
@@ -156,6 +151,44 @@ fn teams_are_isolated_from_each_other() {
     );
     cluster.environment.ok(["auth", "token", "revoke", "anna"]);
     assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
+}
+
+#[test]
+fn a_namespace_stays_with_the_team_that_used_it_first() {
+    let mut cluster = cluster("");
+    let [port, _] = endpoint(&mut cluster, "s1");
+    let (operator, _) = user(&cluster, "olga", &["--role", "admin"], port);
+    let (tenant, token) = user(&cluster, "tom", &["--role", "deployer", "--namespace", "blog"], port);
+    let environment = &cluster.environment;
+    let value = environment.write("value", "canary").display().to_string();
+    let set_secret = |options: &str| {
+        environment.run(["secret", "set", "api-key", "--file", &value].into_iter().chain(options.split(' ')))
+    };
+    let tenants_secrets = || cluster.run_as(&token, &["secret", "list"]).stdout;
+    let with_data = r#"env = {"KEY": secret("api-key")}, volumes = {"data": volume()}, routes = [], cpu ="#;
+    for pusher in [&operator, &tenant] {
+        pusher.commit(&[("icefield.star", &declaring("$$KEY").replace("cpu =", with_data))]);
+    }
+
+    // The operator is first.
+    assert_eq!(set_secret("--namespace blog-admin").code, Some(0));
+    assert!(!tenants_secrets().contains("api-key"));
+    operator.push("blog-admin", "main");
+    operator.push("blog-admin", "-o confirm :main");
+    tenant.refused("blog", "main:admin", "belongs to another team");
+    assert_has(&environment.ok(["cluster", "audit"]), &["rejected: namespace blog-admin belongs to another team"]);
+    operator.push("blog-admin", "main");
+
+    // The tenant is first.
+    tenant.refused("blog", "main:qa", "--namespace blog-qa --team blog");
+    assert_eq!(set_secret("--namespace blog-qa --team blog").code, Some(0));
+    assert_has(&tenants_secrets(), &["api-key"]);
+    tenant.push("blog", "main:qa");
+    let reason = "blog-qa is an environment of the team blog";
+    assert_has(&set_secret("--namespace blog-qa").stderr, &[reason, "--team blog"]);
+    operator.refused("blog-qa", "main", reason);
+    let capturing = environment.run(["auth", "token", "create", "fred", "--role", "viewer", "--namespace", "blog-qa"]);
+    assert_has(&capturing.stderr, &[reason]);
 }
 
 #[test]

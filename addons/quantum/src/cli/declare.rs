@@ -160,7 +160,9 @@ impl Draft {
     async fn secret_file(&self, client: &Client, file: &str, content: Vec<u8>) -> Result<ConfigFile, CommandError> {
         let secret = secret_name(&self.name, file)?;
         let namespace = Some(self.stack.team().clone());
-        client.set_secret(&SecretRequest { name: secret.clone(), namespace, value: content.into() }).await?;
+        client
+            .set_secret(&SecretRequest { name: secret.clone(), namespace, team: None, value: content.into() })
+            .await?;
         Ok(ConfigFile { content: FileContent::Secret { secret }, mode: FileMode::SECRET, reload: None })
     }
 }

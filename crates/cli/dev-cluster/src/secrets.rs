@@ -84,7 +84,7 @@ async fn set(
     name: &SecretName,
     value: SecretValue,
 ) -> Result<(), ClientError> {
-    let request = SecretRequest { name: name.clone(), namespace: namespace.cloned(), value };
+    let request = SecretRequest { name: name.clone(), namespace: namespace.cloned(), team: None, value };
     client.set_secret(&request).await.map(drop)
 }
 

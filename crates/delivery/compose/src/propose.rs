@@ -203,10 +203,11 @@ fn compose(
         repository: push.map(|_| repository.to_owned()),
         ..ComposeOptions::default()
     };
-    let namespace = stack.namespace().map_or_else(|_| stack.team().to_string(), |namespace| namespace.to_string());
-    let store = format!(
-        "with `icefield secret import .env --namespace {namespace}`, or over SSH with `secret import --namespace {namespace} < .env`"
-    );
+    let flags = match stack.namespace() {
+        Ok(namespace) if stack.branch.is_some() => format!("--namespace {namespace} --team {}", stack.team()),
+        _ => format!("--namespace {}", stack.team()),
+    };
+    let store = format!("with `icefield secret import .env {flags}`, or over SSH with `secret import {flags} < .env`");
     let conversion = convert(&options, files).map_err(|error| {
         ProposeError::new(match &error {
             ComposeError::MissingVariables(names) if push.is_some() => format!(

@@ -105,7 +105,8 @@ pub fn node_config<'a>(
         }
         config.replicas.insert(replica, wiring);
     }
-    config.teams = config.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
+    config.teams =
+        config.replicas.keys().filter_map(|replica| namespace_and_team(fleet.spec, &replica.service)).collect();
     // Only these nodes get the secrets of a log sink.
     let is_used = |sink: &LogSink| config.replicas.keys().any(|replica| sink.covers(&replica.service));
     let used = fleet.spec.log_sinks.iter().filter(|(_, sink)| is_used(sink));
@@ -120,10 +121,10 @@ pub fn node_config<'a>(
     config
 }
 
-/// Returns the namespace of `service` and its team, if those differ.
-fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
-    let (namespace, quota) = spec.namespaces.get_key_value(service.namespace()?)?;
-    Some((namespace.clone(), quota.team.clone().filter(|team| team != namespace)?))
+/// Returns the namespace of `service` and its team; `None` if it has no namespace.
+fn namespace_and_team(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
+    let namespace = service.namespace()?;
+    Name::new(namespace).ok().zip(Name::new(spec.team_of(namespace)).ok())
 }
 
 /// Compiles the configs of all declared nodes, in the fleet's order.

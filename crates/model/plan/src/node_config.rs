@@ -41,7 +41,7 @@ pub struct NodeConfig {
     /// The replicas that run on this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replicas: BTreeMap<ReplicaId, PlannedReplica>,
-    /// The team of each namespace on this node that is an environment of one, such as `shop` for `shop-staging`.
+    /// The team of each namespace with a replica on this node: `shop` for `shop` and for its environment `shop-staging`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub teams: BTreeMap<Name, Name>,
     /// The volumes that move away from this node.

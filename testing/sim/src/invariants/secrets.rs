@@ -70,7 +70,7 @@ mod tests {
         done(&mut state, Command::Secret { at: Timestamp::EPOCH, step });
         for secret in SECRETS {
             let sealed = Sealed { key: key.clone(), data_key: String::new(), value: String::new() };
-            let step = SecretStep::Set { id: secret.parse().unwrap(), sealed, by: String::new() };
+            let step = SecretStep::Set { id: secret.parse().unwrap(), sealed, team: None, by: String::new() };
             done(&mut state, Command::Secret { at: Timestamp::EPOCH, step });
         }
         let mut variant = SpecVariant::first();

@@ -86,7 +86,7 @@ mod tests {
 
     fn set(fleet: &mut Fleet, secret: &str, value: &str) {
         let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: value.to_owned() };
-        let step = SecretStep::Set { id: secret.parse().unwrap(), sealed, by: String::new() };
+        let step = SecretStep::Set { id: secret.parse().unwrap(), sealed, team: None, by: String::new() };
         fleet.done(Command::Secret { at: Timestamp::EPOCH, step });
     }
 

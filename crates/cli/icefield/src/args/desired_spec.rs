@@ -104,6 +104,7 @@ impl DesiredSpecArgs {
                 })?;
                 let team = TeamContext::new(&stack.name, applied)?;
                 prerequisites.namespace = Some(team.namespace.clone());
+                prerequisites.team = Some(stack.name.team().clone());
                 if source.project_name().is_some() && prerequisites.fleet.is_none() {
                     let has_gateway = connect::runtime()?.block_on(client.routes())?.domain.is_some();
                     let secrets = connect::runtime()?.block_on(client.secrets())?.secrets.into_iter();

@@ -42,6 +42,9 @@ enum SecretCommand {
         /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
+        /// The team, if the namespace is the environment of one of its branches; not needed with that team's token
+        #[arg(long, value_name = "NAME", requires = "namespace")]
+        team: Option<Name>,
         /// Read the value verbatim from this file
         #[arg(long)]
         file: Option<PathBuf>,
@@ -56,6 +59,9 @@ enum SecretCommand {
         /// The application's namespace; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
+        /// The team, if the namespace is the environment of one of its branches; not needed with that team's token
+        #[arg(long, value_name = "NAME", requires = "namespace")]
+        team: Option<Name>,
     },
     /// Lists the secrets, and the services that use them
     List {
@@ -97,11 +103,13 @@ impl SecretArgs {
 /// Runs the command with the permissions of `client`.
 pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u8, CommandError> {
     match &arguments.command {
-        SecretCommand::Import { file, namespace } => return import(client, file, namespace.clone()).await,
-        SecretCommand::Set { name, namespace, file } => {
+        SecretCommand::Import { file, namespace, team } => {
+            return import(client, file, namespace.clone(), team.clone()).await;
+        }
+        SecretCommand::Set { name, namespace, team, file } => {
             let value = value(file.as_ref())?;
             let namespace = resolve_namespace(client, namespace.clone()).await?;
-            let request = SecretRequest { name: name.clone(), namespace, value };
+            let request = SecretRequest { name: name.clone(), namespace, team: team.clone(), value };
             let response = client.set_secret(&request).await?;
             let version = response.version;
             output::line(&match response.changed {
@@ -133,7 +141,7 @@ pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u
     Ok(0)
 }
 
-async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result<u8, CommandError> {
+async fn import(client: &Client, file: &Path, namespace: Option<Name>, team: Option<Name>) -> Result<u8, CommandError> {
     let unreadable =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot read {}", file.display()), error);
     let input: Box<dyn Read> = match file == Path::new("-") {
@@ -153,7 +161,7 @@ async fn import(client: &Client, file: &Path, namespace: Option<Name>) -> Result
     if values.is_empty() {
         return Err(CommandError::new(format!("{} has no variables", file.display())));
     }
-    let request = SecretImport { namespace: resolve_namespace(client, namespace).await?, values };
+    let request = SecretImport { namespace: resolve_namespace(client, namespace).await?, team, values };
     let SecretImportResponse { changed, services, kept, .. } = client.call(ImportSecrets, [], &request).await?;
     let unchanged = request.values.len() - changed.len();
     let set = if changed.is_empty() { "nothing is set".to_owned() } else { listed("set", &changed).split_off(2) };
@@ -206,9 +214,7 @@ async fn resolve_namespace(client: &Client, namespace: Option<Name>) -> Result<O
         return Ok(namespace);
     }
     let mut own = client.call(GetCaller, [], &()).await?.namespaces;
-    let Some(team) = own.pop_first() else { return Ok(None) };
-    let are_environments = own.iter().all(|other| other.as_str().starts_with(&format!("{team}-")));
-    Ok(are_environments.then_some(team))
+    Ok(own.pop_first().filter(|_| own.is_empty()))
 }
 
 /// Reads the value to set.

@@ -18,6 +18,8 @@ pub(crate) struct Prerequisites {
     pub(crate) fleet: Option<Spec>,
     /// The namespace of `secrets`.
     pub(crate) namespace: Option<Name>,
+    /// The team of that namespace.
+    pub(crate) team: Option<Name>,
     pub(crate) secrets: ProjectSecrets,
 }
 
@@ -47,7 +49,9 @@ impl Prerequisites {
         }
         // An unchanged value keeps its version, and restarts nothing.
         for (name, value) in self.secrets {
-            client.set_secret(&SecretRequest { name, namespace: self.namespace.clone(), value }).await?;
+            client
+                .set_secret(&SecretRequest { name, namespace: self.namespace.clone(), team: self.team.clone(), value })
+                .await?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     if namespaces.is_empty() {
         return Ok(());
     }
-    let details = violations(state, spec, namespaces);
+    let details = violations(state, spec, &state.with_environments(namespaces.clone(), None));
     if details.is_empty() {
         return Ok(());
     }
@@ -57,7 +57,7 @@ pub fn check_rollback(
     action: RolloutAction,
     namespaces: &BTreeSet<Name>,
 ) -> Result<(), ErrorBody> {
-    let namespace = service.namespace().filter(|own| namespaces.contains(*own));
+    let namespace = service.namespace().filter(|own| namespaces.contains(state.team_of(own)));
     let spec = state.spec.as_deref().filter(|spec| namespace.is_some_and(|own| spec.namespaces.contains_key(own)));
     let Some((spec, record)) = spec.zip(state.services.get(service)) else { return Ok(()) };
     let target = match action {
@@ -165,7 +165,7 @@ fn pool_usage(spec: &Spec) -> BTreeMap<&str, Bytes> {
 }
 
 fn own_image_size(spec: &Spec, name: &ServiceName, source: &VolumeSource) -> Option<Bytes> {
-    spec.push.as_ref()?.own_image_size(name.namespace()?, source)
+    spec.push.as_ref()?.own_image_size(spec.team_of(name.namespace()?), source)
 }
 
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.

@@ -16,7 +16,7 @@ pub struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    /// Creates the scope of a caller with `namespaces`. None stands for the whole cluster.
+    /// Creates the scope of a caller whose token names the teams `namespaces`. None stands for the whole cluster.
     pub const fn new(state: &'a State, namespaces: &'a BTreeSet<Name>) -> Self {
         Self { state, namespaces }
     }
@@ -28,13 +28,11 @@ impl<'a> Scope<'a> {
 
     /// True if the caller may read the objects of a namespace. `None` stands for those without one.
     pub fn has_namespace(self, namespace: Option<&str>) -> bool {
-        // An environment has secrets before it exists, and volumes afterwards.
-        let is_environment = |name: &str, team: &Name| {
-            name.starts_with(team.as_str())
-                && Name::new(name).is_ok_and(|name| self.state.team_of(&name) == Some(team.as_str()))
-        };
-        self.is_unrestricted()
-            || namespace.is_some_and(|name| self.namespaces.iter().any(|own| own == name || is_environment(name, own)))
+        self.has_team(namespace.map(|namespace| self.state.team_of(namespace)))
+    }
+
+    fn has_team(self, team: Option<&str>) -> bool {
+        self.is_unrestricted() || team.is_some_and(|team| self.namespaces.contains(team))
     }
 
     /// True if the caller may read a service, job or log sink.
@@ -44,7 +42,7 @@ impl<'a> Scope<'a> {
 
     /// True if the caller may read an event.
     pub fn has_event(self, event: &EventRecord) -> bool {
-        matches!(event.details, EventDetails::Node { .. }) || self.has_namespace(event.team.as_ref().map(Name::as_str))
+        matches!(event.details, EventDetails::Node { .. }) || self.has_team(event.team.as_ref().map(Name::as_str))
     }
 
     /// Returns the number of the newest event that the caller may read; 0 if there is none.
@@ -101,7 +99,7 @@ impl<'a> Scope<'a> {
     pub fn history_entry(self, entry: &HistoryEntry) -> HistoryEntry {
         let changed: Vec<ServiceName> = entry.changed.iter().filter(|name| self.has(name)).cloned().collect();
         let team = entry.stack.as_ref().map(|name| name.team().as_str());
-        if self.has_namespace(team) || !changed.is_empty() {
+        if self.has_team(team) || !changed.is_empty() {
             return HistoryEntry { changed, ..entry.clone() };
         }
         HistoryEntry { changed, more_changed: 0, scaled_to: None, by: None, ..entry.clone() }

@@ -13,6 +13,7 @@ mod git;
 mod jobs;
 mod network;
 mod nodes;
+mod owners;
 pub(crate) mod placement;
 mod rejection;
 mod restore;
@@ -48,6 +49,7 @@ pub use nodes::conditions::{NodeConditionStep, NodeConditions};
 pub use nodes::evacuation::Evacuation;
 pub use nodes::lease::FormerLease;
 pub use nodes::lifecycle::NodeRecord;
+pub use owners::{Claims, Content};
 pub use placement::holders::Holders;
 pub use placement::placed::{Decision, Placed};
 pub use placement::rebalance::Rebalance;
@@ -195,6 +197,9 @@ pub struct State {
     /// The newest past specs, without the current one.
     #[serde(default, skip_serializing_if = "RetainedSpecs::is_empty")]
     pub retained_specs: RetainedSpecs,
+    /// The team that owns each namespace: itself, unless it is an environment. See [`Claims`].
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub owners: OrdMap<Name, Name>,
     /// The releases of the teams' stacks.
     #[serde(default, skip_serializing_if = "RetainedReleases::is_empty")]
     pub releases: RetainedReleases,

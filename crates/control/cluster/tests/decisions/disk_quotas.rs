@@ -62,14 +62,6 @@ fn a_deleted_branch_counts_until_its_volumes_are_removed() {
 }
 
 #[test]
-fn a_new_team_would_take_the_volumes_of_a_deleted_branch() {
-    let world = &mut world();
-    push(world, "shop@us-test", &[("db", 1)]).unwrap();
-    push(world, "shop@us-test", &[]).unwrap();
-    assert_eq!(world.state.taken_by_team(&name("shop-us")), Some((name("shop-us-test"), "shop".to_owned())));
-}
-
-#[test]
 fn renaming_or_shrinking_before_a_deletion_frees_nothing() {
     let world = &mut world();
     push(world, "shop@a", &[("db", 6)]).unwrap();

@@ -14,7 +14,7 @@ use crate::world::World;
 
 fn set_password(world: &mut World) {
     let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: String::new() };
-    let step = SecretStep::Set { id: "password".parse().unwrap(), sealed, by: String::new() };
+    let step = SecretStep::Set { id: "password".parse().unwrap(), sealed, team: None, by: String::new() };
     world.propose(Command::Secret { at: world.time(), step });
 }
 
@@ -90,6 +90,9 @@ fn a_service_with_env_secrets_follows_the_variables_of_its_own_namespace() {
     };
     let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: String::new() };
     let values = ["API_KEY", "DSN", "backup-key", "other/THEIRS"].map(|id| (id.parse().unwrap(), sealed.clone()));
-    assert_eq!(change(SecretStep::Import { values: values.into(), by: String::new() }), ("API_KEY DSN".into(), 2));
+    assert_eq!(
+        change(SecretStep::Import { values: values.into(), team: None, by: String::new() }),
+        ("API_KEY DSN".into(), 2)
+    );
     assert_eq!(change(SecretStep::Remove { id: "DSN".parse().unwrap(), force: false }), ("API_KEY".into(), 1));
 }

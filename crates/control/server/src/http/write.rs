@@ -3,9 +3,8 @@ use std::iter;
 use axum::extract::{FromRequest, Request};
 use axum::http::{Method, Uri};
 use bytes::Bytes;
-use icefield_cluster::State;
 use icefield_cluster::state::{self, Author, Fingerprint};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Timestamp;
 
 use super::auth::sender::Sender;
 use super::body::JsonBody;
@@ -32,14 +31,6 @@ impl Write {
     /// Salts the content hash, so that the stored record reveals nothing about a secret to anyone without `salt`.
     pub(crate) fn with_salted_hash(self, salt: &[u8]) -> Self {
         Self { content: Fingerprint::of([salt, &self.body]), ..self }
-    }
-
-    /// Lets the author change `namespace`, if that is an environment of the author's team, which need not exist yet.
-    pub(crate) fn with_namespace_access(mut self, state: &State, namespace: Option<&Name>) -> Self {
-        if let Some(author) = &mut self.author {
-            author.namespaces = state.with_environments(std::mem::take(&mut author.namespaces), namespace);
-        }
-        self
     }
 
     /// Returns the request's author.

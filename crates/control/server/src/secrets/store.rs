@@ -260,7 +260,7 @@ mod tests {
         let key = one.cluster_key(&state).unwrap().unwrap();
         let id: SecretId = "db".parse().unwrap();
         let sealed = key.seal("db", &b"hunter2".to_vec().into()).unwrap();
-        done(&mut state, SecretStep::Set { id, sealed, by: "anna".into() });
+        done(&mut state, SecretStep::Set { id, sealed, team: None, by: "anna".into() });
         assert_eq!(due(&state, &both), None, "s2 has not made its key known");
         assert!(two.cluster_key(&state).is_err());
 
@@ -316,7 +316,7 @@ mod tests {
         done(&mut state, first);
         let key = gone.cluster_key(&state).unwrap().unwrap();
         let sealed = key.seal("db", &b"x".to_vec().into()).unwrap();
-        done(&mut state, SecretStep::Set { id: "db".parse().unwrap(), sealed, by: String::new() });
+        done(&mut state, SecretStep::Set { id: "db".parse().unwrap(), sealed, team: None, by: String::new() });
         let next = new.first_key(&state, &names(&["s2"])).unwrap().unwrap();
         done(&mut state, next);
         assert!(state.secrets.records.is_empty() && state.secrets.last.get() == 1);

@@ -317,8 +317,12 @@ impl<'a> Clusters<'a> {
         for declared in &self.project.infrastructure.outputs {
             let Some(value) = values.get(&declared.key()) else { continue };
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned).into_bytes().into();
-            let request =
-                SecretRequest { name: declared.name.clone().into(), namespace: declared.namespace.clone(), value };
+            let request = SecretRequest {
+                name: declared.name.clone().into(),
+                namespace: declared.namespace.clone(),
+                team: None,
+                value,
+            };
             if self.runtime.block_on(client.set_secret(&request))?.changed {
                 self.reporter.progress(&format!("the secret {} is set", declared.key()));
             }

@@ -79,6 +79,10 @@ pub struct SecretRequest {
     /// The namespace whose services may use the secret; without one, it is for services without a namespace.
     #[serde(default)]
     pub namespace: Option<Name>,
+    /// The team that `namespace` is an environment of. A caller who is limited to teams can omit it. For anybody else, a namespace without
+    /// it is a team of its own, and the request fails with 403 if it is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The secret value to store.
     pub value: SecretValue,
 }
@@ -106,6 +110,9 @@ pub struct SecretImport {
     /// See [`SecretRequest::namespace`].
     #[serde(default)]
     pub namespace: Option<Name>,
+    /// See [`SecretRequest::team`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The values, by name.
     pub values: BTreeMap<SecretName, SecretValue>,
 }

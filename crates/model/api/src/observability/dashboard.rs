@@ -100,7 +100,7 @@ pub struct CallerStatus {
     pub name: Option<Name>,
     /// The user's role.
     pub role: Role,
-    /// The namespaces that the user may change; all if empty.
+    /// The teams whose namespaces and environments the user may change; all if empty.
     pub namespaces: BTreeSet<Name>,
 }
 

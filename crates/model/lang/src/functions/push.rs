@@ -46,8 +46,8 @@ pub(crate) static PUSH: Function = Function {
                 "vm_pool",
                 "\"vms\"",
                 "None",
-                "The Ceph pool for the disks of new VMs, which can then restart on any node. Each namespace may use the images \
-                 NAMESPACE.NAME in it.",
+                "The Ceph pool for the disks of new VMs, which can then restart on any node. Each team may use the images \
+                 TEAM.NAME in it.",
             ),
             optional("vm_pool_quota", "\"1TiB\"", "\"100GiB\"", "The total size of each team's images in vm_pool."),
             optional(

@@ -36,7 +36,7 @@ pub struct PushPolicy {
     pub vm_disk: Bytes,
     /// True if machines on local disks are backed up by default.
     pub vm_backup: bool,
-    /// The Ceph pool for the root disks of new machines. Each namespace may use the images `NAMESPACE.NAME` in it.
+    /// The Ceph pool for the root disks of new machines. Each team may use the images `TEAM.NAME` in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vm_pool: Option<String>,
     /// The maximum total size of the images that one team declares in that pool.
@@ -50,12 +50,12 @@ impl PushPolicy {
     pub const DEFAULT_RESERVED_OPTIONS: [&str; 5] =
         ["boot.loader", "fileSystems", "swapDevices", "networking.interfaces", "networking.defaultGateway"];
 
-    /// Returns the size of `source` if it is an image of `namespace` in [`Self::vm_pool`], which needs no other grant.
-    pub fn own_image_size(&self, namespace: &str, source: &VolumeSource) -> Option<Bytes> {
+    /// Returns the size of `source` if it is an image of `team` in [`Self::vm_pool`], which needs no other grant.
+    pub fn own_image_size(&self, team: &str, source: &VolumeSource) -> Option<Bytes> {
         let VolumeSource::Rbd { pool, image, filesystem, size } = source else { return None };
-        // Names contain no dots, so no namespace can spell an image of another.
+        // Names contain no dots, so no team can spell an image of another. An image outlives every record of its environment.
         let (owner, name) = image.split_once('.')?;
-        let is_own = self.vm_pool.as_ref() == Some(pool) && owner == namespace && Name::new(name).is_ok();
+        let is_own = self.vm_pool.as_ref() == Some(pool) && owner == team && Name::new(name).is_ok();
         // Another driver could take the contents of the tenant's files for a file system.
         size.filter(|_| is_own && filesystem == "ext4")
     }

@@ -4,7 +4,8 @@ use icefield_api::AuditRecord;
 use icefield_spec::{Name, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{AccessRejection, SecretId};
+use crate::access::Scope;
+use crate::state::{AccessRejection, SecretId, SecretStep};
 
 /// The author of a command and the request that it came with: for the audit log, and for the checks that only the state
 /// can make.
@@ -20,7 +21,7 @@ pub struct Author {
     pub operation: String,
     /// The target of the request. Defaults to the request path.
     pub subject: String,
-    /// The namespaces that the author may change; all if empty.
+    /// The teams whose namespaces the author may change; all if empty. Their environments are not listed: [`Scope`] knows them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub namespaces: BTreeSet<Name>,
 }
@@ -35,17 +36,12 @@ impl Author {
         AuditRecord { at, actor, from, operation, subject, revision, outcome }
     }
 
-    /// Returns true if this author may change objects in `namespace`; `None` means objects without a namespace.
-    fn may_change(&self, namespace: Option<&Name>) -> bool {
-        self.namespaces.is_empty() || namespace.is_some_and(|namespace| self.namespaces.contains(namespace))
-    }
-
     /// Checks that the author may act for `team`; `None` means the fleet.
     ///
     /// # Errors
-    /// The author may not change the team's namespace.
+    /// It is not one of the author's teams.
     pub fn check_team(&self, team: Option<&Name>) -> Result<(), AccessRejection> {
-        match self.may_change(team) {
+        match self.namespaces.is_empty() || team.is_some_and(|team| self.namespaces.contains(team)) {
             true => Ok(()),
             false => Err(AccessRejection::Team {
                 author: self.actor.clone(),
@@ -55,15 +51,17 @@ impl Author {
         }
     }
 
-    /// Rejects a secret outside the author's namespaces.
+    /// Checks that the author may set the secret `id` for `team`; `None` means that the secret's namespace is a team of its own.
     ///
     /// # Errors
     /// The namespaces that the author may change.
-    pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRejection> {
-        match self.may_change(id.namespace.as_ref()) {
-            true => Ok(()),
-            false => Err(AccessRejection::Secret { author: self.actor.clone(), allowed: self.namespaces.clone() }),
-        }
+    pub fn check_secret(&self, id: &SecretId, team: Option<&Name>) -> Result<(), AccessRejection> {
+        let team = id.namespace.as_ref().map(|namespace| team.unwrap_or(namespace));
+        self.check_team(team).map_err(|_| self.secret_rejection())
+    }
+
+    fn secret_rejection(&self) -> AccessRejection {
+        AccessRejection::Secret { author: self.actor.clone(), allowed: self.namespaces.clone() }
     }
 }
 
@@ -77,7 +75,7 @@ impl crate::state::State {
         owner: &icefield_api::VolumeOwner,
         author: &Author,
     ) -> Result<(), AccessRejection> {
-        if crate::access::Scope::new(self, &author.namespaces).has(&owner.service) {
+        if Scope::new(self, &author.namespaces).has(&owner.service) {
             return Ok(());
         }
         Err(AccessRejection::Service {
@@ -88,18 +86,31 @@ impl crate::state::State {
         })
     }
 
-    /// Like [`Author::check_team`], and rejects an environment in the place of a team: as a team, it would have no quota.
-    ///
-    /// # Errors
-    /// `team` is not one of the author's teams.
-    pub fn check_team(&self, team: Option<&Name>, author: &Author) -> Result<(), AccessRejection> {
-        author.check_team(team)?;
-        let is_environment = |name: &Name| self.team_of(name).is_some_and(|owner| name.as_str() != owner);
-        if author.namespaces.is_empty() || !team.is_some_and(is_environment) {
-            return Ok(());
+    /// Returns true if `author` may change objects in `namespace`; `None` means objects without a namespace.
+    fn may_change(&self, namespace: Option<&Name>, author: &Author) -> bool {
+        Scope::new(self, &author.namespaces).has_namespace(namespace.map(Name::as_str))
+    }
+
+    /// Rejects a change of a secret outside its author's namespaces.
+    pub(in crate::state) fn check_secret_step(
+        &self,
+        step: &SecretStep,
+        author: &Author,
+    ) -> Result<(), AccessRejection> {
+        match step {
+            SecretStep::Set { id, team, .. } => author.check_secret(id, team.as_ref()),
+            SecretStep::Import { values, team, .. } => {
+                values.keys().try_for_each(|id| author.check_secret(id, team.as_ref()))
+            }
+            SecretStep::Remove { id, .. } if !self.may_change(id.namespace.as_ref(), author) => {
+                Err(author.secret_rejection())
+            }
+            SecretStep::Remove { .. }
+            | SecretStep::Generate { .. }
+            | SecretStep::Public { .. }
+            | SecretStep::Grant { .. }
+            | SecretStep::Key { .. } => Ok(()),
         }
-        let allowed = author.namespaces.iter().filter(|name| !is_environment(name)).cloned().collect();
-        Err(AccessRejection::Team { author: author.actor.clone(), allowed, needed: team.cloned() })
     }
 
     /// Rejects a command about a service outside its author's namespaces.
@@ -110,7 +121,7 @@ impl crate::state::State {
     ) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let namespace = declared.and_then(|service| service.namespace.as_ref());
-        if author.may_change(namespace) {
+        if self.may_change(namespace, author) {
             return Ok(());
         }
         Err(AccessRejection::Service {
@@ -134,7 +145,7 @@ impl crate::state::State {
     pub(in crate::state) fn check_job(&self, job: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(job));
         let namespace = declared.and_then(|declared| declared.namespace.as_ref());
-        match author.may_change(namespace) {
+        match self.may_change(namespace, author) {
             true => Ok(()),
             false => Err(AccessRejection::Job { author: author.actor.clone(), allowed: author.namespaces.clone() }),
         }
@@ -154,7 +165,8 @@ impl crate::state::State {
         // The spec has the declared replica counts. Scaling by others must not count as this author's change.
         let mut spec = spec.clone();
         self.fill_in_replicas(&mut spec);
-        let mut outside = crate::access::changes_outside(self.spec.as_deref(), &spec, &author.namespaces);
+        let namespaces = self.with_environments(author.namespaces.clone(), None);
+        let mut outside = crate::access::changes_outside(self.spec.as_deref(), &spec, &namespaces);
         if outside.is_empty() {
             return Ok(());
         }

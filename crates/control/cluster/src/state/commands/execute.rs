@@ -1,12 +1,12 @@
 //! Command execution: checks, dispatch and auditing.
 
-use std::collections::BTreeSet;
-
 use icefield_api::StateVersion;
 use icefield_spec::{Spec, StackName};
 
 use crate::state::nodes::register;
-use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State, VolumeStep};
+use crate::state::{
+    AccessRejection, Applied, Author, Claims, Command, Effect, Proposal, SpecRejection, State, VolumeStep,
+};
 
 impl State {
     /// Applies the command that produces `version`. It is deterministic, and a rejected command changes nothing. Requests are idempotent: a
@@ -22,6 +22,10 @@ impl State {
         {
             return Applied::Rejected(refusal.into());
         }
+        let claims = Claims::of_command(&command);
+        if let Err(refusal) = self.check_claims(&claims, author.as_ref()) {
+            return Applied::Rejected(refusal.into());
+        }
         let (mut command, release) = match self.with_whole_spec(command) {
             Ok(whole) => whole,
             Err(refusal) => return Applied::Rejected(refusal.into()),
@@ -34,11 +38,12 @@ impl State {
                 return Applied::Rejected(SpecRejection::DuplicateName(same.0).into());
             }
             lasting = Some(self.scales.retained_after(spec));
-            let everything = BTreeSet::new();
-            let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
+            let stack = release.as_ref().map(|release| &release.stack.name);
+            let teams = author.as_ref().map(|author| author.namespaces.clone()).unwrap_or_default();
+            let namespaces = self.with_environments(teams, stack.and_then(|stack| stack.namespace().ok()).as_ref());
             let empty = Spec::empty(spec.cluster.clone());
             let declared = std::mem::replace(&mut **spec, empty);
-            match self.complete(declared, namespaces, release.as_ref().map(|release| &release.stack.name)) {
+            match self.complete(declared, &namespaces, stack) {
                 Ok(complete) => **spec = complete.into_spec(),
                 Err(missing) => return Applied::Rejected(SpecRejection::MissingSecrets(missing).into()),
             }
@@ -51,7 +56,13 @@ impl State {
         let volumes = self.volumes.clone();
         let moves = self.moves.clone();
         let backups = self.backups.clone();
+        // The command's events and node configs already need the owners of its namespaces.
+        let owners = self.owners.clone();
+        self.record_claims(claims);
         let applied = self.execute_as(version, command, author.as_ref());
+        if !matches!(applied, Applied::Done(_)) {
+            self.owners = owners;
+        }
         let mut changed_nodes = self.nodes_with_changed_volumes(&volumes, &moves);
         changed_nodes.extend(self.nodes_with_changed_backups(&backups));
         self.refresh_node_configs(&changed_nodes);
@@ -88,11 +99,9 @@ impl State {
             Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
                 self.with_stack(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
             }
-            Command::Declare { stack, .. } => self.check_team(Some(stack.name.team()), author),
-            Command::Repository { name, .. } => self.check_team(Some(&name.team), author),
-            Command::SetGitopsSource { change, .. } => {
-                self.check_team(change.stack.as_ref().map(StackName::team), author)
-            }
+            Command::Declare { stack, .. } => author.check_team(Some(stack.name.team())),
+            Command::Repository { name, .. } => author.check_team(Some(&name.team)),
+            Command::SetGitopsSource { change, .. } => author.check_team(change.stack.as_ref().map(StackName::team)),
             Command::RolloutAction { service, .. } | Command::Scale { service, .. } => {
                 self.check_namespace_of(service, author)
             }
@@ -103,7 +112,7 @@ impl State {
                 self.check_volume_access(&removal.owner, author)
             }
             Command::Job { job, .. } => self.check_job(job, author),
-            Command::Secret { step, .. } => step.changes().into_iter().try_for_each(|id| author.check_secret(id)),
+            Command::Secret { step, .. } => self.check_secret_step(step, author),
             _ => Ok(()),
         }
     }

@@ -68,7 +68,7 @@ impl State {
         self.last_event += 1;
         let team = match &details {
             EventDetails::More { .. } => self.events.back().and_then(|last| last.team.clone()),
-            _ => details.namespace().map(|own| self.team_of(&own).and_then(|team| team.parse().ok()).unwrap_or(own)),
+            _ => details.namespace().map(|own| self.owners.get(&own).cloned().unwrap_or(own)),
         };
         let events = Arc::make_mut(&mut self.events);
         events.push_back(EventRecord { number: self.last_event, at, error: None, details, by: None, team });

@@ -37,6 +37,7 @@ impl State {
         let mut plan = self.config_without_system(node)?;
         plan.nixos = self.planned_system(node);
         self.withhold_until_promotion(&mut plan);
+        self.fill_teams(&mut plan);
         self.fill_network(&mut plan);
         self.fill_volumes(&mut plan);
         self.fill_restarts(&mut plan);

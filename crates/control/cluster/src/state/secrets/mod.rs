@@ -123,11 +123,12 @@ impl Secrets {
     }
 }
 
-/// Returns the command that sets the secret `name` of `namespace`.
-pub(crate) fn set_command_hint(name: &SecretName, namespace: Option<&Name>) -> String {
-    match namespace {
-        Some(namespace) => format!("`icefield secret set {name} --namespace {namespace}`"),
-        None => format!("`icefield secret set {name}`"),
+/// Returns the command that sets the secret `name` of `namespace`, which may be an environment of `team`.
+pub(crate) fn set_command_hint(name: &SecretName, namespace: Option<&Name>, team: Option<&Name>) -> String {
+    match (namespace, team) {
+        (Some(namespace), Some(team)) => format!("`icefield secret set {name} --namespace {namespace} --team {team}`"),
+        (Some(namespace), None) => format!("`icefield secret set {name} --namespace {namespace}`"),
+        (None, _) => format!("`icefield secret set {name}`"),
     }
 }
 

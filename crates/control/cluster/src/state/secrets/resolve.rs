@@ -16,6 +16,9 @@ pub struct MissingSecret {
     pub users: Vec<String>,
     /// The secret.
     pub id: SecretId,
+    /// The team that the secret's namespace is an environment of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
 }
 
 impl fmt::Display for MissingSecret {
@@ -34,7 +37,7 @@ impl fmt::Display for MissingSecret {
             named.join(", "),
             if self.users.len() == 1 { "references" } else { "reference" },
             name.as_str(),
-            set_command_hint(name, namespace.as_ref())
+            set_command_hint(name, namespace.as_ref(), self.team.as_ref())
         )
     }
 }
@@ -112,7 +115,7 @@ impl Secrets {
                 Some((number, _)) => {
                     versions.insert(id.name, number);
                 }
-                None => missing.push(MissingSecret { users: vec![user.to_owned()], id }),
+                None => missing.push(MissingSecret { users: vec![user.to_owned()], id, team: None }),
             }
         }
         (versions, missing)
@@ -130,10 +133,10 @@ impl SecretId {
 /// Merges the entries of each secret.
 fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
     let mut all: BTreeMap<SecretId, Vec<String>> = BTreeMap::new();
-    for MissingSecret { users, id } in missing {
+    for MissingSecret { users, id, .. } in missing {
         all.entry(id).or_default().extend(users);
     }
-    all.into_iter().map(|(id, users)| MissingSecret { users, id }).collect()
+    all.into_iter().map(|(id, users)| MissingSecret { users, id, team: None }).collect()
 }
 
 impl State {
@@ -147,7 +150,7 @@ impl State {
             return Ok(());
         }
         let mut spec = spec.clone();
-        self.fill_in_secrets(&mut spec, &author.namespaces, None);
+        self.fill_in_secrets(&mut spec, &self.with_environments(author.namespaces.clone(), None), None);
         self.check_namespaces(&spec.resolve(), author)
     }
 
@@ -170,6 +173,10 @@ impl State {
         let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
         missing.extend(self.missing_of_gateways(&spec));
         missing.extend(self.missing_of_backups(&spec));
+        for MissingSecret { id, team, .. } in &mut missing {
+            let quota = id.namespace.as_ref().and_then(|namespace| spec.namespaces.get(namespace));
+            *team = quota.and_then(|quota| quota.team.clone()).filter(|team| id.namespace.as_ref() != Some(team));
+        }
         if missing.is_empty() { Ok(spec.resolve()) } else { Err(missing) }
     }
 
@@ -196,10 +203,11 @@ impl State {
         let missing = declared.difference(&applied).filter_map(|(user, name)| {
             let id = SecretId::of_user(*user, name);
             let user = user.map_or_else(|| "the cluster".to_owned(), ToString::to_string);
-            self.secrets
-                .newest(&id)
-                .is_none()
-                .then(|| MissingSecret { users: vec![format!("the backup target of {user}")], id })
+            self.secrets.newest(&id).is_none().then(|| MissingSecret {
+                users: vec![format!("the backup target of {user}")],
+                id,
+                team: None,
+            })
         });
         by_secret(missing.collect())
     }

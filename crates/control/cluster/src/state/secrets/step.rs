@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_api::StateVersion;
 use icefield_pki::Fingerprint;
 use icefield_secrets::{CaRecord, KeyId, PublicKey, Sealed};
-use icefield_spec::{SecretVersion, Timestamp, is_reserved_secret};
+use icefield_spec::{Name, SecretVersion, Timestamp, is_reserved_secret};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -22,6 +22,9 @@ pub enum SecretStep {
         id: SecretId,
         /// The value. The step is rejected if it is not sealed with the current cluster key.
         sealed: Sealed,
+        /// The team that the namespace is an environment of; `None` if it is a team of its own.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        team: Option<Name>,
         /// The user who sets it.
         by: String,
     },
@@ -29,6 +32,9 @@ pub enum SecretStep {
     Import {
         /// The values, sealed with the current cluster key.
         values: BTreeMap<SecretId, Sealed>,
+        /// The team that the namespace is an environment of; `None` if it is a team of its own.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        team: Option<Name>,
         /// The user who sets them.
         by: String,
     },
@@ -36,6 +42,9 @@ pub enum SecretStep {
     Generate {
         /// The values, sealed with the current cluster key.
         values: BTreeMap<SecretId, Sealed>,
+        /// The team that the namespace is an environment of; `None` if it is a team of its own.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        team: Option<Name>,
         /// The user whose spec asks for them.
         by: String,
     },
@@ -89,17 +98,6 @@ fn by_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Secr
     texts.into_iter().map(number).collect()
 }
 
-impl SecretStep {
-    /// Returns the secrets that a user changes with this step.
-    pub(in crate::state) fn changes(&self) -> Vec<&SecretId> {
-        match self {
-            Self::Set { id, .. } | Self::Remove { id, .. } => vec![id],
-            Self::Import { values, .. } => values.keys().collect(),
-            Self::Generate { .. } | Self::Public { .. } | Self::Grant { .. } | Self::Key { .. } => Vec::new(),
-        }
-    }
-}
-
 impl State {
     /// Changes the secrets.
     pub(in crate::state) fn secret_step(
@@ -109,9 +107,9 @@ impl State {
         step: SecretStep,
     ) -> Result<Effect, Rejection> {
         match step {
-            SecretStep::Set { id, sealed, by } => self.set_secrets(version, at, [(id, sealed)].into(), &by),
-            SecretStep::Import { values, by } => self.set_secrets(version, at, values, &by),
-            SecretStep::Generate { values, by } => self.add_generated_secrets(at, values, &by),
+            SecretStep::Set { id, sealed, by, .. } => self.set_secrets(version, at, [(id, sealed)].into(), &by),
+            SecretStep::Import { values, by, .. } => self.set_secrets(version, at, values, &by),
+            SecretStep::Generate { values, by, .. } => self.add_generated_secrets(at, values, &by),
             SecretStep::Remove { id, force } => self.remove_secret(version, at, &id, force),
             SecretStep::Public { server, public } => {
                 if self.secrets.servers.get(&server) == Some(&public) {

@@ -39,7 +39,7 @@ fn id(text: &str) -> SecretId {
 fn set(key: &ClusterKey, text: &str, value: &str) -> Command {
     let value = SecretValue::from(value.as_bytes().to_vec());
     let sealed = key.seal(text, &value).unwrap();
-    Command::Secret { at: time(5), step: SecretStep::Set { id: id(text), sealed, by: "user anna".into() } }
+    Command::Secret { at: time(5), step: SecretStep::Set { id: id(text), sealed, team: None, by: "user anna".into() } }
 }
 
 fn remove(text: &str, force: bool) -> Command {
@@ -310,8 +310,10 @@ fn a_generated_value_replaces_none_and_gets_the_planned_version() {
     let planned = sample.state.assuming_secrets([id("new")].into()).secrets.newest(&id("new")).unwrap().0;
     let values =
         ["db", "new"].map(|text| (id(text), key.seal(text, &icefield_secrets::generate_value().unwrap()).unwrap()));
-    sample
-        .done(Command::Secret { at: time(9), step: SecretStep::Generate { values: values.into(), by: String::new() } });
+    sample.done(Command::Secret {
+        at: time(9),
+        step: SecretStep::Generate { values: values.into(), team: None, by: String::new() },
+    });
     assert_eq!(sample.state.secrets.records[&id("db")], before);
     assert_eq!(sample.state.secrets.newest(&id("new")).unwrap().0, planned);
 }

@@ -23,7 +23,6 @@ impl State {
         let events = self.adopt(version, at, spec.resolve());
         let mut changed = self.redeclared(before.as_deref());
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
-        changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_teams(before)));
         changed.extend(self.nodes_with_changed_sinks(before.as_deref()));
         changed.extend(self.gateway_nodes(before.as_deref()));
         changed.extend(self.nodes_with_changed_mesh(before.as_deref()));
@@ -80,21 +79,6 @@ impl State {
         let changed = services.chain(jobs).filter(|(name, units)| differ(name, units));
         let placed = changed.flat_map(|(name, _)| self.placed.placement().service(name.as_str()));
         placed.map(|(_, assignment)| assignment.node.clone()).collect()
-    }
-
-    /// Returns the nodes with a replica whose namespace has joined or left a team.
-    fn nodes_with_changed_teams(&self, before: &Spec) -> BTreeSet<Name> {
-        let Some(spec) = self.spec.as_deref().filter(|spec| spec.namespaces != before.namespaces) else {
-            return BTreeSet::new();
-        };
-        let team = |spec: &Spec, namespace: Option<&str>| spec.namespaces.get(namespace?)?.team.clone();
-        let placement = self.placed.placement();
-        let changed =
-            placement.services().filter(|name| team(spec, name.namespace()) != team(before, name.namespace()));
-        changed
-            .flat_map(|name| placement.service(name.as_str()))
-            .map(|(_, assignment)| assignment.node.clone())
-            .collect()
     }
 
     /// Applies a spec without updating node configs. Returns the events that the caller must log.

@@ -15,6 +15,7 @@ impl State {
     pub fn find_name(&self, written: &ServiceRef, namespaces: &BTreeSet<Name>) -> Result<ServiceName, NotFound> {
         let names: BTreeSet<&ServiceName> = self.services.keys().chain(self.jobs.keys()).collect();
         if written.literal().namespace().is_none() {
+            let namespaces = self.with_environments(namespaces.clone(), None);
             let own = namespaces.iter().map(|own| written.literal().in_namespace(Some(own)));
             let own: Vec<ServiceName> = own.filter(|name| names.contains(name)).collect();
             match own.as_slice() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{BranchName, HistoryEntry, Release, Stack, StateVersion};
-use icefield_spec::{Name, Spec, StackName, Timestamp};
+use icefield_spec::{Spec, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Applied, Author, Command, SpecRejection, State};
@@ -146,54 +146,6 @@ impl State {
         }
         let used: BTreeSet<&StackName> = self.spec.iter().flat_map(|spec| spec.declared_by.values()).collect();
         self.releases.0.retain(|name, _| used.contains(name));
-    }
-
-    /// Returns the team that `namespace` belongs to, whether it exists or not: `shop` for `shop-staging`.
-    ///
-    /// A team is a namespace that the fleet declares, that a token or role binding names, or that has stacks. Of `shop` and `shop-eu`,
-    /// the second one owns `shop-eu` and `shop-eu-staging`. An environment that exists stays with its team.
-    pub fn team_of<'a>(&self, namespace: &'a Name) -> Option<&'a str> {
-        let quota = |name: &str| self.spec.as_ref().and_then(|spec| spec.namespaces.get(name));
-        let is_team = |name: &&str| {
-            quota(name).is_some_and(|quota| quota.team.as_ref().is_none_or(|team| team == name))
-                || self.trust.users.values().any(|user| user.namespaces.contains(*name))
-                || self.trust.sso.namespaces().any(|bound| bound == name)
-        };
-        let text = namespace.as_str();
-        let mut shorter = text.rmatch_indices('-').map(|(at, _)| &text[..at]);
-        match quota(text).and_then(|quota| quota.team.as_ref()) {
-            _ if is_team(&text) => Some(text),
-            Some(team) => shorter.find(|name| team == name),
-            None => shorter.find(is_team),
-        }
-    }
-
-    /// Returns a namespace with volumes, services or secrets that another team would lose to the new team `team`, and that other team.
-    pub fn taken_by_team(&self, team: &Name) -> Option<(Name, String)> {
-        let running = self.spec.iter().flat_map(|spec| spec.namespaces.keys());
-        let with_secrets = self.secrets.records.keys().filter_map(|id| id.namespace.as_ref());
-        // A node can report unrecorded volumes in any namespace.
-        let recorded = self.volumes.iter().filter(|(_, record)| !record.is_unrecorded());
-        let with_volumes = recorded.filter_map(|(owner, _)| owner.service.namespace());
-        let used = running.chain(with_secrets).map(Name::as_str).chain(with_volumes);
-        used.filter(|used| used.starts_with(&format!("{team}-"))).find_map(|used| {
-            let used = Name::new(used).ok()?;
-            let owner = self.team_of(&used).filter(|owner| owner.len() < team.as_str().len())?.to_owned();
-            Some((used, owner))
-        })
-    }
-
-    /// Returns `teams` with their environments: those that exist, and `wanted` if it is one.
-    pub fn with_environments(&self, mut teams: BTreeSet<Name>, wanted: Option<&Name>) -> BTreeSet<Name> {
-        if teams.is_empty() {
-            return teams;
-        }
-        let existing = self.spec.iter().flat_map(|spec| &spec.namespaces);
-        let existing = existing.filter(|(_, quota)| quota.team.as_ref().is_some_and(|team| teams.contains(team)));
-        let is_own = |namespace: &&Name| self.team_of(namespace).is_some_and(|team| teams.contains(team));
-        let environments: Vec<Name> = existing.map(|(name, _)| name).chain(wanted).filter(is_own).cloned().collect();
-        teams.extend(environments);
-        teams
     }
 }
 

@@ -87,7 +87,10 @@ impl State {
     /// nothing always passes, so that a team above its quota can still release and clean up.
     pub(crate) fn exceeded_disk_quota(&self, team: &Name, after: &Spec) -> Option<String> {
         let quota = Bytes::new(after.namespaces.get(team)?.resources.get("disk")?.get());
-        let is_own = |name: &ServiceName| self.is_of_team(name, Some(team.as_str()));
+        // A new environment has no record until `after` is applied.
+        let is_own = |name: &ServiceName| {
+            self.is_of_team(name, Some(team.as_str())) || name.namespace().is_some_and(|own| team == after.team_of(own))
+        };
         let old = SizedVolumes::of(self.spec.as_deref()?, is_own);
         let new = SizedVolumes::of(after, is_own);
         if !new.adds_to(&old) {
@@ -118,9 +121,6 @@ impl State {
 
     /// Returns true if `name` is in the namespace `team` or one of its environments, even a deleted one. `None` is no namespace.
     pub(super) fn is_of_team(&self, name: &ServiceName, team: Option<&str>) -> bool {
-        let is_environment = |(namespace, team): (&str, &str)| {
-            namespace.starts_with(team) && Name::new(namespace).is_ok_and(|name| self.team_of(&name) == Some(team))
-        };
-        name.namespace() == team || name.namespace().zip(team).is_some_and(is_environment)
+        name.namespace().map(|namespace| self.team_of(namespace)) == team
     }
 }

@@ -139,7 +139,7 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
         from,
         operation: operation.id.to_owned(),
         subject: path.chars().take(Author::MAX_SUBJECT_CHARS).collect(),
-        namespaces: state.with_environments(caller.namespaces(), None),
+        namespaces: caller.namespaces(),
     };
     match allows(&caller, operation.access, operation.parameter("node", path)) {
         Ok(()) => Ok(Sender { caller, presented, author }),

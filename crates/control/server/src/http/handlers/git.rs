@@ -56,7 +56,7 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate random bytes: {error}")))?;
     let seed = SecretValue::from(bytes);
     let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
-    let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
+    let step = SecretStep::Set { id, sealed, team: None, by: "a git endpoint".into() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
     Ok(Json(HostKeySeed { seed }))
 }
@@ -91,7 +91,6 @@ pub(crate) async fn change(
         return Err(ApiError::new(ErrorCode::Forbidden, "a repository can only be changed with `git push`"));
     }
     let name = own_repository(&name, &sender)?;
-    app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Rejection::from)?;
     let change: RepositoryChange = body.parse().await?;
     let is_move = matches!(change.step, RepositoryStep::Move { .. });
     let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.actor, change };

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::enroll::no_trust;
 use super::secrets::secret_name;
-use super::trust::{change_trust, check_new_team};
+use super::trust::change_trust;
 use crate::http::app::{App, name, outcome_to_result};
 use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
@@ -68,7 +68,6 @@ pub(crate) async fn configure(
     let config: SsoConfig = body.parse().await?;
     config.validate().map_err(|error| ApiError::invalid(error.to_string()))?;
     let state = app.state().await?;
-    config.namespaces().try_for_each(|team| check_new_team(&state, team))?;
     // Known issuers are not contacted, so that a binding can be removed while its provider is down.
     let known: BTreeSet<&str> = state.trust.sso.issuers().map(|issuer| issuer.url).collect();
     let wanted: BTreeSet<&str> = config.issuers().map(|issuer| issuer.url).collect();

@@ -10,7 +10,7 @@ use icefield_api::{
     ServerKeyRequest,
 };
 use icefield_cluster::access::{Caller, Credentials, NewSecretRead};
-use icefield_cluster::state::{Author, MissingSecret, Rejection, SecretId, SecretStep, Version};
+use icefield_cluster::state::{Author, Claims, MissingSecret, Rejection, SecretId, SecretStep, Version};
 use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::{Identity, SiteCertificate};
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
@@ -65,9 +65,9 @@ pub(crate) async fn set(
     sender: Sender,
     JsonWrite(write, body): JsonWrite<SecretRequest>,
 ) -> Result<Json<SecretResponse>, ApiError> {
-    let SecretRequest { name, namespace, value } = body.parse().await?;
+    let SecretRequest { name, namespace, team, value } = body.parse().await?;
     let id = SecretId { namespace, name };
-    let changed = !store(&app, &sender, write, BTreeMap::from([(id.clone(), value)])).await?.is_empty();
+    let changed = !store(&app, &sender, write, team, BTreeMap::from([(id.clone(), value)])).await?.is_empty();
     let state = app.group.state().await;
     let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
     let (services, kept) = if changed { state.consumers_of(&id) } else { Default::default() };
@@ -83,14 +83,14 @@ pub(crate) async fn import(
     /// The maximum size of all names and values, in bytes. They become one entry of the log.
     const MAX_BYTES: usize = 256 << 10;
     const MAX_SECRETS: usize = 1_000;
-    let SecretImport { namespace, values } = body.parse().await?;
+    let SecretImport { namespace, team, values } = body.parse().await?;
     let bytes: usize = values.iter().map(|(name, value)| name.as_str().len() + value.reveal().len()).sum();
     if values.len() > MAX_SECRETS || bytes > MAX_BYTES {
         let message = format!("an import can have at most {MAX_SECRETS} secrets, with {} KiB", MAX_BYTES >> 10);
         return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     let values = values.into_iter().map(|(name, value)| (SecretId { namespace: namespace.clone(), name }, value));
-    let changed = store(&app, &sender, write, values.collect()).await?;
+    let changed = store(&app, &sender, write, team, values.collect()).await?;
     let state = app.group.state().await;
     let (services, kept): (Vec<_>, Vec<_>) = changed.iter().map(|id| state.consumers_of(id)).unzip();
     let [services, kept] = [services, kept].map(|lists| Vec::from_iter(BTreeSet::from_iter(lists.concat())));
@@ -98,14 +98,19 @@ pub(crate) async fn import(
     Ok(Json(SecretImportResponse { schema: SCHEMA, changed, services, kept }))
 }
 
-/// Stores those `values` of one namespace that differ from the current ones, and returns their IDs.
+/// Stores those `values` of one namespace that differ from the current ones, and returns their IDs. `team` is the one that the
+/// request names.
 async fn store(
     app: &Arc<App>,
     sender: &Sender,
     write: Write,
+    team: Option<Name>,
     mut values: BTreeMap<SecretId, SecretValue>,
 ) -> Result<Vec<SecretId>, ApiError> {
     let Some(first) = values.keys().next().cloned() else { return Ok(Vec::new()) };
+    if team.is_some() && first.namespace.is_none() {
+        return Err(ApiError::invalid("a secret of a team needs a namespace; name it with --namespace"));
+    }
     for (id, value) in &values {
         if value.reveal().len() > SecretValue::MAX_BYTES {
             let message = format!("the secret {} must be at most {} KiB", id.name, SecretValue::MAX_BYTES >> 10);
@@ -117,13 +122,16 @@ async fn store(
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
     let write = write.with_salted_hash(&*key.salt());
     let state = app.state().await?;
-    let write = write.with_namespace_access(&state, first.namespace.as_ref());
+    // An operator acts for no team, and so writes to a team's environment only by naming that team.
+    let team = team.or_else(|| state.claimant(&sender.author.namespaces, first.namespace.as_ref()?).cloned());
     if app.previous_outcome(&write, &state).map(outcome_to_result).transpose()?.is_none() {
         // The response says if a value is the current one, which only the secret's team may learn.
-        write.author().map_or(Ok(()), |author| author.check_secret(&first)).map_err(Rejection::from)?;
+        sender.author.check_secret(&first, team.as_ref()).map_err(Rejection::from)?;
+        let claims = Claims::of_namespaces(&first.namespace, team.as_ref());
+        state.check_claims(&claims, Some(&sender.author)).map_err(Rejection::from)?;
         let new: Vec<&SecretId> = values.keys().filter(|id| state.secrets.newest(id).is_none()).collect();
         if let Some(id) = new.first() {
-            check_quota(&state, id, new.len(), write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+            check_quota(&state, id, team.as_ref(), new.len(), &sender.author)?;
         }
         for (id, value) in &values {
             if value.text().is_none() {
@@ -141,8 +149,8 @@ async fn store(
     let by = write.author().map_or_else(String::new, |author| author.actor);
     let step = match sealed.first_key_value() {
         None => return Ok(Vec::new()),
-        Some((id, one)) if sealed.len() == 1 => SecretStep::Set { id: id.clone(), sealed: one.clone(), by },
-        Some(_) => SecretStep::Import { values: sealed, by },
+        Some((id, one)) if sealed.len() == 1 => SecretStep::Set { id: id.clone(), sealed: one.clone(), team, by },
+        Some(_) => SecretStep::Import { values: sealed, team, by },
     };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(values.into_keys().collect())
@@ -152,20 +160,22 @@ async fn store(
 pub(crate) async fn set_own_secret(app: &App, name: SecretName, value: &SecretValue, by: &str) -> Result<(), ApiError> {
     let id = SecretId { namespace: None, name };
     let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
-    let step = SecretStep::Set { id, sealed, by: by.into() };
+    let step = SecretStep::Set { id, sealed, team: None, by: by.into() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
-/// Gives random values to the secrets `ids`, which `author` may change, unless they exist by then.
+/// Gives random values to the secrets `ids`, which `author` may change, unless they exist by then. They are for a stack of `team`, or the
+/// fleet's.
 pub(super) async fn generate(
     app: &App,
     state: &Agreed,
     ids: BTreeSet<SecretId>,
+    team: Option<&Name>,
     author: &Author,
 ) -> Result<(), ApiError> {
     let one_per_namespace: BTreeMap<_, _> = ids.iter().map(|id| (&id.namespace, id)).collect();
     for id in one_per_namespace.into_values() {
-        check_quota(state, id, ids.len(), !author.namespaces.is_empty())?;
+        check_quota(state, id, team, ids.len(), author)?;
     }
     let key = key_to_seal_with(app).await?;
     let mut values = BTreeMap::new();
@@ -173,25 +183,27 @@ pub(super) async fn generate(
         let sealed = icefield_secrets::generate_value().and_then(|value| key.seal(&id.to_string(), &value));
         values.insert(id, sealed.map_err(failure)?);
     }
-    let step = SecretStep::Generate { values, by: author.actor.clone() };
+    let step = SecretStep::Generate { values, team: team.cloned(), by: author.actor.clone() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
-/// Enforces the per-namespace secret quota if `is_restricted`, so that a namespaced deployer cannot exhaust the cluster's secret storage.
-/// `added` is the number of new secrets, including `id`.
-fn check_quota(state: &Agreed, id: &SecretId, added: usize, is_restricted: bool) -> Result<(), ApiError> {
-    /// The maximum number of secrets per namespace for a restricted deployer.
+/// Enforces a tenant's secret quota, so that it cannot exhaust the cluster's secret storage. `added` is the number of new secrets,
+/// including `id`, whose namespace may be an environment of `team`.
+fn check_quota(
+    state: &Agreed,
+    id: &SecretId,
+    team: Option<&Name>,
+    added: usize,
+    author: &Author,
+) -> Result<(), ApiError> {
+    /// The maximum number of secrets per team for a restricted deployer.
     const MAX_SECRETS: usize = 1_000;
     let records = &state.secrets.records;
     // A team can have any number of environments, so they count together.
-    let full = || {
-        let team = id.namespace.as_ref().and_then(|namespace| state.team_of(namespace));
-        let namespaces: BTreeSet<&Name> = records.keys().filter_map(|other| other.namespace.as_ref()).collect();
-        let own: BTreeSet<&Name> = namespaces.into_iter().filter(|other| state.team_of(other) == team).collect();
-        records.keys().filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other))).count() + added
-            > MAX_SECRETS
-    };
-    if !is_restricted || records.contains_key(id) || !full() {
+    let team = team.or(id.namespace.as_ref()).map(Name::as_str);
+    let namespaces = records.keys().flat_map(|other| &other.namespace);
+    let own = namespaces.filter(|namespace| Some(state.team_of(namespace.as_str())) == team);
+    if author.namespaces.is_empty() || records.contains_key(id) || own.count() + added <= MAX_SECRETS {
         return Ok(());
     }
     let message = format!(
@@ -257,7 +269,6 @@ pub(crate) async fn remove(
     if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {
         return Err(ApiError::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
     }
-    let write = write.with_namespace_access(&state, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(Json(visible_secrets(&*app.group.state().await, &sender)))

@@ -116,8 +116,7 @@ pub(super) async fn apply_request(
     check_telemetry(&state, &request.spec)?;
     check_ownership(&app, &state, &sender, &request.spec)?;
     check_stored(&app, &request.spec).await?;
-    let write = write.with_namespace_access(&state, namespace(&request).as_ref());
-    let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
+    let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
     if !namespaces.is_empty() {
         // A tenant's invalid spec never gets the lock: finding many problems takes long.
         merged_spec(&state, &request, write.author().as_ref())?;
@@ -145,7 +144,7 @@ pub(super) async fn apply_request(
                     check_priorities(&state, &spec)?;
                     check_data(&state, &spec, &request)?;
                     check_routes(&state, &spec, &request)?;
-                    check_plan(&state, Scope::new(&state, &namespaces), expect.as_ref(), &plan, app.clock.now())?;
+                    check_plan(&state, sender.scope(&state), expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
                     return Err(unplaced(&plan).into());
@@ -153,7 +152,7 @@ pub(super) async fn apply_request(
                 // This comes after the checks, so that a rejected spec leaves no secrets behind.
                 let missing = state.secrets_to_generate(&spec, &namespaces, request.stack_name());
                 if !missing.is_empty() && is_current && turn < MAX_ATTEMPTS {
-                    generate(&app, &state, missing, &sender.author).await?;
+                    generate(&app, &state, missing, request.stack_name().map(StackName::team), &sender.author).await?;
                     continue;
                 }
                 // The state checks this once more, because something may change in between.

@@ -32,7 +32,7 @@ pub(crate) async fn roll_back(
 ) -> Result<Json<Done>, ApiError> {
     let name: StackName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
     let state = app.state().await?;
-    state.check_team(Some(name.team()), &sender.author).map_err(Rejection::from)?;
+    sender.author.check_team(Some(name.team())).map_err(Rejection::from)?;
     if let Some(outcome) = app.previous_outcome(&write, &state) {
         outcome_to_result(outcome)?;
         return Ok(Json(Done { schema: SCHEMA }));

@@ -1,6 +1,5 @@
 //! The stacks of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -9,7 +8,7 @@ use icefield_api::{
     ApplyRequest, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Release, Releases, SCHEMA, Stack, StackStatus, Stacks,
 };
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{Author, GitRejection, Rejection};
+use icefield_cluster::state::{Author, Claims, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
 
 use super::specs::{invalid, validate_spec};
@@ -131,11 +130,12 @@ pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
 
 /// Merges the request with the other stacks, using the files' replica counts, and validates the result.
 pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
-    if !is_shared(state, request) {
-        return Ok(request.spec.clone());
-    }
     if let Some(name) = request.stack_name() {
         check_team(state, name, &request.spec, author)?;
+    }
+    state.check_claims(&Claims::of_stack(request.stack_name(), &request.spec), author).map_err(Rejection::from)?;
+    if !is_shared(state, request) {
+        return Ok(request.spec.clone());
     }
     let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.stack_name(), &request.spec));
     let details: Vec<String> =
@@ -150,18 +150,9 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     )
 }
 
-/// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.
+/// Rejects a stack that belongs to another team, or exceeds the stack limit.
 fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
-    if let Some(author) = author {
-        state.check_team(Some(name.team()), author).map_err(Rejection::from)?;
-        let environment = name.namespace().ok();
-        let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
-        let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();
-        if let Some(foreign) = used.into_iter().find(|used| !allowed.is_empty() && !allowed.contains(*used)) {
-            let message = format!("namespace {foreign} belongs to another team; rename the branch");
-            return Err(ApiError::new(ErrorCode::Forbidden, message));
-        }
-    }
+    author.map_or(Ok(()), |author| author.check_team(Some(name.team()))).map_err(Rejection::from)?;
     let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
     let others = state.releases.names().filter(|other| other.team() == name.team());
     if state.releases.of(name).is_empty() && !spec.workloads().is_empty() && others.count() >= limit as usize {

@@ -12,7 +12,7 @@ use icefield_cluster::state::{JoinRecord, PoolGrant, Rejection, Secret, TrustRej
 use icefield_cluster::{Command, State as Agreed};
 use icefield_pki::{CertificateAuthority, TokenId};
 use icefield_secrets::CaRecord;
-use icefield_spec::{Millis, Name};
+use icefield_spec::Millis;
 use serde::Deserialize;
 
 use super::enroll::no_trust;
@@ -125,8 +125,6 @@ pub(crate) async fn create_token(
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
 ) -> Result<Json<UserTokens>, ApiError> {
     let UserTokenRequest { name, token, role, namespaces, ttl, ssh_keys } = body.parse().await?;
-    let state = app.state().await?;
-    namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
     let now = app.clock.now();
     let secret = Secret::new(token, ttl.unwrap_or_default().expires(now));
     let record = UserRecord {
@@ -227,16 +225,6 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
     let state = app.state().await?;
     let entries = state.audit.after(after).map(|entry| AuditEntry::clone(entry)).collect();
     Ok(Json(AuditLog { schema: SCHEMA, entries }))
-}
-
-/// Rejects a team that would take over an environment of another one.
-pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
-    let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
-    let message = format!(
-        "team {team} would take over {used}, an environment of {owner} that has volumes, services or secrets; remove those, or \
-         choose another name"
-    );
-    Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
 pub(crate) async fn change_trust(app: &App, write: &Write, step: TrustStep) -> Result<(), ApiError> {

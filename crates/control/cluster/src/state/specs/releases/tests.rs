@@ -2,12 +2,11 @@ use icefield_api::{Releases, SCHEMA};
 use icefield_spec::Quota;
 
 use super::*;
-use crate::state::Proposal;
 use crate::state::sample::{Sample, name, service, spec, time};
 
 fn fleet(version: &str) -> Spec {
     let mut fleet = spec(&["n1"], &[("dns", version, 1)]);
-    fleet.namespaces.extend(["shop", "shop-eu"].map(|team| (name(team), Quota::default())));
+    fleet.namespaces.insert(name("shop"), Quota::default());
     fleet
 }
 
@@ -71,29 +70,4 @@ fn rollbacks_go_further_back_and_skip_what_has_failed() {
     assert_eq!(previous(&sample), Some(service("a", 1).revision()));
     sample.done(declare("shop", "a", true));
     assert_eq!(previous(&sample), None);
-}
-
-#[test]
-fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
-    let mut sample = cluster();
-    for (stack, is_allowed) in
-        [("shop@staging", true), ("shop@eu", false), ("shop@eu-x", false), ("bank", false), ("shop-x", false)]
-    {
-        let wanted = stack.parse::<StackName>().unwrap().namespace().unwrap();
-        let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
-        let actor = "user sam".into();
-        let from = String::new();
-        let operation = String::new();
-        let subject = String::new();
-        let author = Some(Author { at: time(5), actor, from, operation, subject, namespaces });
-        let version = sample.state.version.next();
-        let applied = sample
-            .state
-            .apply(version, Proposal { command: declare(stack, "a", false), request: None, author, clock_error: None });
-        assert_eq!(matches!(applied, Applied::Done(_)), is_allowed, "{stack}: {applied:?}");
-    }
-    assert_eq!(
-        sample.state.with_environments([name("shop")].into(), None),
-        [name("shop"), name("shop-staging")].into()
-    );
 }

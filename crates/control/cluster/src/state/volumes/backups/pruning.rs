@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use icefield_api::{BackupKind, VolumeOwner};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Timestamp;
 
 use super::{BackupSubject, RepositoryRecord};
 use crate::State;
@@ -33,9 +33,9 @@ impl State {
             if record.active.is_some() || self.has_copy_of(subject) || self.reads_backups_of(subject) {
                 continue;
             }
-            let namespace = subject.owner.service.namespace().and_then(|namespace| Name::new(namespace).ok());
-            let team = namespace.as_ref().map(|own| self.team_of(own).unwrap_or(own.as_str()).to_owned());
-            let is_branch = team.as_deref() != subject.owner.service.namespace();
+            let namespace = subject.owner.service.namespace();
+            let team = namespace.map(|namespace| self.team_of(namespace));
+            let is_branch = team != namespace;
             teams.entry(team).or_default().push((is_branch, Reverse(record.succeeded), subject));
         }
         let mut ranked = Vec::new();
@@ -68,7 +68,7 @@ mod tests {
     use std::sync::Arc;
 
     use icefield_plan::RepositoryId;
-    use icefield_spec::{BackupTarget, Quota, Spec};
+    use icefield_spec::{BackupTarget, Name};
 
     use super::*;
     use crate::state::BackupRecord;
@@ -78,9 +78,7 @@ mod tests {
         let name = |text: &str| Name::new(text).unwrap();
         let subject =
             |namespace: &str| BackupSubject::new(&format!("{namespace}/db/0").parse().unwrap(), &name("data"));
-        let mut spec = Spec::empty(name("model"));
-        spec.namespaces.extend(["blog", "shop"].map(|team| (name(team), Quota::default())));
-        let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let mut state = State::default();
         let branches = (0..MAX_DELETED_VOLUMES).map(|number| format!("shop-b{number}"));
         for (millis, namespace) in (0_u64..).zip(["blog-old", "shop"].map(String::from).into_iter().chain(branches)) {
             let target = BackupTarget::Directory { path: "/a".into() };
@@ -89,6 +87,7 @@ mod tests {
                 succeeded: Some(Timestamp::from_millis(millis)),
                 ..BackupRecord::default()
             };
+            state.owners.insert(name(&namespace), name(&namespace[..4]));
             state.backups.records.insert(subject(&namespace), Arc::new(record));
         }
         state.backups.requests.insert((subject("shop-b0"), BackupKind::List));
