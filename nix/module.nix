@@ -114,7 +114,7 @@ let
         token = lib.mapNullable (_: "@${serverToken}") cfg.server.joinTokenFile;
       }
       {
-        # For the backups of the control plane.
+        # For the backups of the control plane, and the retention of all others.
         path = with pkgs; [ lego openssh restic ];
         serviceConfig = {
           User = "icefield-server";

@@ -351,6 +351,16 @@ pub(crate) fn fetch(http: &Http, url: &str, token: Option<&str>) -> (u16, String
     })
 }
 
+/// Sends a request with a body, and with the certificate in a machine's directory. Returns the status.
+pub(crate) fn send_as(directory: &Path, method: &str, url: &str, body: &'static str) -> u16 {
+    let keyring = Keyring::new(IdentityDirectory::new(directory).load().unwrap().unwrap());
+    let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        http.client().request(method.parse().unwrap(), url).body(body).send().await.unwrap().status().as_u16()
+    })
+}
+
 /// Sends a GET request with the certificate in a machine's directory.
 pub(crate) fn get_as(directory: &Path, url: &str) -> (u16, String) {
     let keyring = Keyring::new(IdentityDirectory::new(directory).load().unwrap().unwrap());

@@ -110,10 +110,13 @@ mod platforms {
     use std::collections::BTreeMap;
     use std::net::TcpStream;
     use std::process::Command;
+    use std::thread::sleep;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use icefield_lab::S3Server;
 
     use super::*;
+    use crate::common::secure::send_as;
     use crate::common::{kill, output};
 
     impl Shop {
@@ -136,6 +139,13 @@ mod platforms {
             let database = r#"database("db", volumes(target = target, keep = retention(last = 2)))"#;
             self.apply(&format!("target = directory_target(\"{}\")\n{database}\n{more}", target.display()));
             target
+        }
+
+        /// Sets the secrets for `s3`, and returns the expression for a target there.
+        fn bucket(&self, s3: &S3Server) -> String {
+            self.set_secret("id", S3Server::ACCESS_KEY);
+            self.set_secret("key", S3Server::SECRET_KEY);
+            format!(r#"s3_target("{}/shop", access_key = secret("id"), secret_key = secret("key"))"#, s3.bucket_url())
         }
 
         /// Runs plain restic on the repository of `db`.
@@ -232,10 +242,7 @@ database("cache", {"data": volume()})"#,
     fn s3_backups_are_readable_by_plain_restic_and_leak_no_credentials() {
         let mut s3 = S3Server::start();
         let shop = Shop::start();
-        shop.set_secret("id", S3Server::ACCESS_KEY);
-        shop.set_secret("key", S3Server::SECRET_KEY);
-        let target =
-            format!(r#"s3_target("{}/shop", access_key = secret("id"), secret_key = secret("key"))"#, s3.bucket_url());
+        let target = shop.bucket(&s3);
         shop.apply(&format!(r#"database("db", volumes(target = {target}))"#));
         shop.assert_round_trip();
         assert_eq!(shop.restic("dump latest /data/rows"), "saved");
@@ -249,6 +256,124 @@ database("cache", {"data": volume()})"#,
             assert_eq!(String::from_utf8_lossy(&found.unwrap().stdout), "");
             assert!(!shop.cluster.read_log(node).contains(S3Server::SECRET_KEY));
         }
+    }
+
+    #[test]
+    fn root_on_a_node_can_only_append_to_the_repository_of_its_task() {
+        let s3 = S3Server::start();
+        let shop = Shop::start();
+        let target = shop.bucket(&s3);
+        shop.apply(&format!(
+            "database('db', volumes(target = {target}))\ndatabase('vault', volumes(target = {target}))"
+        ));
+        let [own, other] = ["db", "vault"].map(|service| {
+            shop.ok(&format!("backup create {service}"));
+            text(&shop.cluster.environment.json(["backup", "list", service, "--json"])["repositories"][0]["id"])
+                .to_owned()
+        });
+        let (home, stranger) = shop.nodes("db");
+        // restic takes hours to read this, and it needs no space.
+        shop.exec("db", "truncate -s 1T endless");
+        shop.ok("backup create db --no-wait");
+        let environment = fs::read_to_string(format!("/proc/{}/environ", shop.running_backup(home))).unwrap();
+        assert!(!environment.contains(S3Server::SECRET_KEY) && !environment.contains(S3Server::ACCESS_KEY));
+
+        let request = |node: &str, method: &str, repository: &str, path: &str| {
+            let url =
+                format!("{}/v1/nodes/{node}/backup-repositories/{repository}?path={path}", shop.cluster.url("s1"));
+            send_as(&shop.cluster.data(node), method, &url, if method == "POST" { "forged" } else { "" })
+        };
+        assert_eq!(request(home, "GET", &own, "config"), 200);
+        assert_eq!(request(stranger, "GET", &own, "config"), 403);
+        assert_eq!(request(home, "GET", &other, "config"), 403);
+        assert_eq!(request(home, "GET", &own, &format!("../{other}/config")), 403);
+        assert_eq!(request(home, "GET", "control-plane", "config"), 400);
+        for (directory, kind) in [("keys", "keys"), ("snapshots", "snapshots"), ("index", "index"), ("data", "packs")] {
+            let path = format!("{directory}/{:.64}", shop.restic(&format!("list {kind}")));
+            assert_eq!(["DELETE", "POST", "GET"].map(|method| request(home, method, &own, &path)), [403, 403, 200]);
+        }
+        assert_eq!(request(home, "POST", &own, "config"), 403);
+        let audit = || shop.ok("cluster audit -n 200");
+        assert_has(&audit(), &[&format!("read the backup password of db/0 ({own})")]);
+        wait_for("the audit of the refusals", || audit().contains("backups are append-only"));
+
+        shop.ok("backup cancel db");
+        assert_eq!(request(home, "GET", &own, "config"), 403);
+        shop.ok("backup verify vault");
+        shop.ok("backup restore db --yes");
+    }
+
+    #[test]
+    fn the_leader_deletes_expired_snapshots_and_ignores_forged_ones() {
+        let s3 = S3Server::start();
+        let shop = Shop::start();
+        let target = shop.bucket(&s3);
+        let declare = |schedule: &str| {
+            let policy = format!("keep = retention(last = 2), schedule = '{schedule}'");
+            shop.apply(&format!(
+                "database('db', volumes(target = {target}, {policy}))\ndatabase('near', volumes({policy}))"
+            ));
+        };
+        let list = |service| shop.cluster.environment.json(["backup", "list", service, "--json"]).to_string();
+        declare("0 0 1 1 *");
+        let oldest = ["db", "near"].map(|service| {
+            let saved = [1, 2].map(|rows| {
+                shop.exec(service, &format!("echo {rows} > rows"));
+                shop.ok(&format!("backup create {service}"))
+            });
+            saved[0].split_once("snapshot ").unwrap().1[..8].to_owned()
+        });
+        let volume = shop.volume("db");
+        let host = volume.parent().unwrap().file_name().unwrap().display();
+        for year in [2090, 2091] {
+            let labels = format!("--host {host} --tag method=copy --time '{year}-01-01 00:00:00'");
+            shop.restic(&format!("backup {labels} {}", volume.display()));
+        }
+
+        declare("* * * * *");
+        // The wait for the next minute alone could use up the timeout.
+        sleep(Duration::from_secs(60 - UNIX_EPOCH.elapsed().unwrap().as_secs() % 60));
+        wait_for("the retention", || !list("db").contains(&oldest[0]) && !list("near").contains(&oldest[1]));
+        declare("0 0 1 1 *");
+        let stored = shop.restic("snapshots --json");
+        assert!(!stored.contains(&format!(r#""short_id":"{}""#, oldest[0])), "{stored}");
+        assert!(stored.matches("owner=db/0").count() >= 2, "{stored}");
+        assert_has(&stored, &["2090-01-01", "2091-01-01"]);
+        shop.ok("backup verify near");
+    }
+
+    #[test]
+    fn a_backup_continues_when_its_server_dies() {
+        let mut shop = Shop::start();
+        let first = shop.cluster.url("s1");
+        for server in ["s2", "s3"] {
+            let token = shop.cluster.token(&["auth", "join-token", "create", "--as-server"]);
+            shop.cluster.server(server, &["--join", &first, "--token", &token]);
+        }
+        shop.cluster.until("there are three voters", &["cluster", "member", "list", "--json"], |answer| {
+            answer["servers"].as_array().unwrap().iter().filter(|server| server["voter"] == true).count() == 3
+        });
+        let target = shop.apply_with_directory("");
+        shop.ok("backup create db");
+        let checksum = shop.exec("db", "head -c 300M /dev/urandom > rows; cksum rows");
+        let uploads = fs::read_dir(target).unwrap().next().unwrap().unwrap().path().join("uploads");
+        shop.ok("backup create db --no-wait");
+        // The server that has an incomplete pack file open is the one that the node uses.
+        let mut used = None;
+        wait_for("an upload", || {
+            used = ["s1", "s2", "s3"].into_iter().find(|server| {
+                let files = fs::read_dir(format!("/proc/{}/fd", shop.cluster.pid(server))).unwrap().flatten();
+                files.filter_map(|file| fs::read_link(file.path()).ok()).any(|path| path.starts_with(&uploads))
+            });
+            used.is_some()
+        });
+        shop.cluster.kill(used.unwrap());
+        shop.cluster.until("the second snapshot", &["backup", "list", "db", "--json"], |listed| {
+            listed["repositories"][0]["snapshots"].as_array().is_some_and(|snapshots| snapshots.len() == 2)
+        });
+        shop.exec("db", "rm rows");
+        shop.ok("backup restore db --yes");
+        assert_eq!(shop.exec("db", "cksum rows"), checksum);
     }
 
     #[test]
@@ -273,7 +398,7 @@ database("cache", {"data": volume()})"#,
         wait_for("sshd", || TcpStream::connect(&address).is_ok());
 
         let (host, port) = address.split_once(':').unwrap();
-        // In a namespace, ssh runs as the user for tenants' requests.
+        // The namespace may use this private address only because the fleet does.
         let declare = |key: &str| {
             let key = fs::read_to_string(format!("{root}/{key}.pub")).unwrap();
             shop.apply(&format!(

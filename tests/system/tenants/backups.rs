@@ -12,16 +12,19 @@ mod platforms {
     use crate::common::{assert_has, output, text};
 
     /// Starts a fleet with an S3 server. Returns the argument `volumes` for backups to it.
-    fn with_bucket(more: &str) -> (Fleet, S3Server, String) {
-        let fleet = Fleet::start(more);
+    fn with_bucket() -> (Fleet, S3Server, String) {
+        let fleet = Fleet::start("");
         let s3 = S3Server::start_in(fleet.hosts.namespace(Fleet::SERVER), Hosts::address(Fleet::SERVER));
         for (name, value) in [("id", S3Server::ACCESS_KEY), ("key", S3Server::SECRET_KEY)] {
             fleet.cluster.environment.write("value", value);
+            fleet.cluster.environment.ok(["secret", "set", name, "--file", "value"]);
             for team in ["shop", "bank"] {
                 fleet.ok(team, &["secret", "set", name, "--namespace", team, "--file", "value"]);
             }
         }
         let volumes = volumes(&s3.bucket_url());
+        // Tenants may use a private address only if the operator does.
+        fleet.declare(&format!(r#"program("operator", replicas = 0, {volumes})"#));
         (fleet, s3, volumes)
     }
 
@@ -39,7 +42,7 @@ mod platforms {
 
     #[test]
     fn only_an_admin_restores_across_namespaces_and_container_users_keep_their_files() {
-        let (fleet, _s3, volumes) = with_bucket("");
+        let (fleet, _s3, volumes) = with_bucket();
         for team in ["shop", "bank"] {
             fleet.apply(team, &format!(r#"boxed("db", {volumes})"#));
         }
@@ -67,7 +70,7 @@ mod platforms {
 
     #[test]
     fn a_forged_snapshot_gains_no_privileges() {
-        let (fleet, _s3, volumes) = with_bucket("");
+        let (fleet, _s3, volumes) = with_bucket();
         fleet.apply("shop", &format!(r#"program("db", {volumes})"#));
         fleet.ok("shop", &["backup", "create", "shop/db"]);
         let credentials = fleet.ok("shop", &["backup", "credentials", "shop/db/0"]);
@@ -95,13 +98,15 @@ mod platforms {
     }
 
     #[test]
-    fn a_backup_target_does_not_bypass_the_mesh() {
+    fn a_backup_target_reaches_no_private_address() {
         let fleet = super::super::network::with_victim("program");
         fleet.cluster.environment.write("value", "anything");
         for name in ["id", "key"] {
             fleet.ok("shop", &["secret", "set", name, "--file", "value"]);
         }
-        fleet.apply("shop", &format!(r#"program("db", {})"#, volumes(&format!("http://{}:8200/admin", Fleet::node()))));
-        assert_fails(&fleet, "backup create shop/db", "connection refused");
+        for host in [&Fleet::node().to_string(), "localhost", "169.254.169.254"] {
+            fleet.apply("shop", &format!(r#"program("db", {})"#, volumes(&format!("http://{host}:8200/admin"))));
+            assert_fails(&fleet, "backup create shop/db", "has no public address");
+        }
     }
 }

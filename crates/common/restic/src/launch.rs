@@ -45,6 +45,7 @@ pub(crate) enum Subcommand {
     Snapshots,
     Restore,
     Forget,
+    FindDuplicates,
     Check,
     Unlock,
 }
@@ -59,6 +60,7 @@ impl Subcommand {
             Self::Snapshots => &["snapshots", "--json", "--no-lock", "--no-cache"],
             Self::Restore => &["restore", "--json", "--no-lock"],
             Self::Forget => &["forget", "--quiet"],
+            Self::FindDuplicates => &["prune", "--dry-run", "--verbose"],
             Self::Check => &["check", "--quiet"],
             Self::Unlock => &["unlock"],
         }
@@ -158,7 +160,7 @@ impl Launcher {
         }
         command.args(subcommand.arguments()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        restrict(&mut command, if is_confined { self.sandbox } else { None });
+        restrict(&mut command, is_confined);
         command.spawn().map_err(cannot_start)
     }
 
@@ -168,10 +170,8 @@ impl Launcher {
     }
 
     fn set_environment(&self, command: &mut Command, paths: &mut Paths) {
-        let is_inherited = |name: &str| match (&self.location.backend, self.sandbox) {
-            (Backend::Inherited, _) => !name.starts_with("RESTIC_PASSWORD") && !name.starts_with("RESTIC_REPOSITORY"),
-            // A proxy would bypass the firewall rules for this user.
-            (_, Some(Sandbox::User(_))) => false,
+        let is_inherited = |name: &str| match &self.location.backend {
+            Backend::Inherited => !name.starts_with("RESTIC_PASSWORD") && !name.starts_with("RESTIC_REPOSITORY"),
             _ => name.to_ascii_lowercase().ends_with("_proxy"),
         };
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)));
@@ -221,11 +221,13 @@ fn cannot_start(error: impl std::fmt::Display) -> ResticError {
 }
 
 #[expect(unsafe_code, reason = "the parent-death signal can only be set by the child process")]
-fn restrict(command: &mut Command, sandbox: Option<Sandbox>) {
+fn restrict(command: &mut Command, is_confined: bool) {
     let parent = getpid();
     let in_child = move || {
-        // This comes first, because a change of user clears the signal.
-        sandbox.map_or(Ok(()), Sandbox::drop_privileges)?;
+        // This comes first, because a change of credentials can clear the signal.
+        if is_confined {
+            Sandbox::drop_privileges()?;
+        }
         set_parent_process_death_signal(Some(Signal::KILL))?;
         if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
     };

@@ -1,4 +1,4 @@
-//! Runs [restic](https://restic.net) 0.14 or later. Start with [`Repository`].
+//! Runs [restic](https://restic.net) 0.14 or later. Start with [`Repository`]. [`rest`] serves repositories to it.
 //!
 //! # Invariants
 //!
@@ -12,6 +12,7 @@ mod launch;
 mod location;
 mod monitor;
 mod repository;
+pub mod rest;
 mod sandbox;
 #[cfg(test)]
 mod system;

@@ -28,11 +28,11 @@ pub(crate) enum Backend {
 
 #[derive(Debug, Clone)]
 pub(crate) struct SshLogin {
-    user: String,
-    host: String,
-    port: u16,
-    private_key: SecretValue,
-    host_key: String,
+    pub(crate) user: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) private_key: SecretValue,
+    pub(crate) host_key: String,
 }
 
 /// Returns the argument of `restic --repo` for the repository `id`; `None` if the target is a node.
@@ -82,7 +82,7 @@ impl Location {
     }
 
     /// Locates a repository on a REST server: `rest:http://user:password@host/`.
-    pub fn rest(url: &str) -> Self {
+    pub(crate) fn rest(url: &str) -> Self {
         Self { url: url.as_bytes().to_vec().into(), backend: Backend::Rest }
     }
 

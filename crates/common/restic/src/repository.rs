@@ -148,7 +148,7 @@ impl Repository {
     ///
     /// # Errors
     /// The repository cannot be written.
-    pub async fn discard(&self, labels: &Labels) -> Result<(), ResticError> {
+    pub(crate) async fn discard(&self, labels: &Labels) -> Result<(), ResticError> {
         for snapshot in self.snapshots().await? {
             if snapshot.host == labels.host && snapshot.time == labels.time {
                 self.run(Invocation::new(Subcommand::Forget).args(["--", &snapshot.id])).await?;
@@ -204,6 +204,27 @@ impl Repository {
         Ok(())
     }
 
+    /// Deletes the snapshots `ids`, and the data that only they use, from a repository that a hostile machine could append to.
+    ///
+    /// # Errors
+    /// The repository is damaged, in use, or cannot be written.
+    pub async fn delete_snapshots(&self, ids: &[&str]) -> Result<(), ResticError> {
+        // Of a blob that the index lists twice, restic keeps either copy without reading it. A forged one would replace the real one.
+        if !self.run(Invocation::new(Subcommand::FindDuplicates)).await?.is_empty() {
+            self.run(Invocation::new(Subcommand::Check).args(["--read-data"])).await?;
+        }
+        self.run(Invocation::new(Subcommand::Forget).args(["--prune", "--"]).args(ids)).await.map(drop)
+    }
+
+    /// Removes the locks of this machine's dead processes, and those not refreshed for 30 minutes. Any other may belong to a partitioned
+    /// machine, and pruning beside its backup would lose data.
+    ///
+    /// # Errors
+    /// The repository cannot be written.
+    pub async fn remove_stale_locks(&self) -> Result<(), ResticError> {
+        self.run_once(Invocation::new(Subcommand::Unlock)).await.map(drop)
+    }
+
     /// Writes a snapshot into `target`, which is created if necessary. The files are not synced.
     ///
     /// # Errors
@@ -240,9 +261,7 @@ impl Repository {
     async fn run(&self, invocation: Invocation) -> Result<String, ResticError> {
         match self.run_once(invocation.clone()).await {
             Err(error) if error.kind == ResticErrorKind::Locked => {
-                // This removes only the locks of this machine's dead processes, and those not refreshed for 30 minutes. Any other may
-                // belong to a partitioned node, and pruning beside its backup would lose data.
-                self.run_once(Invocation::new(Subcommand::Unlock)).await?;
+                self.remove_stale_locks().await?;
                 self.run_once(invocation).await
             }
             result => result,

@@ -7,14 +7,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Gid, Mode, StatVfsMountFlags, Uid, statvfs};
+use rustix::fs::{Mode, StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change, mount_remount};
 use rustix::process::{chdir, chroot, geteuid, umask};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, UnshareFlags, capabilities, configure_capability_in_ambient_set,
-    remove_capability_from_bounding_set, set_capabilities, set_keep_capabilities, set_no_new_privs, set_thread_groups,
-    set_thread_res_gid, set_thread_res_uid,
+    remove_capability_from_bounding_set, set_capabilities, set_no_new_privs,
 };
 
 /// The files that restic and ssh read to start, resolve names and verify certificates.
@@ -34,10 +33,10 @@ const FILE_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
 /// Restored files can still be devices or setuid programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sandbox {
-    /// restic keeps UID 0. On a machine where root may not mount, it runs without the sandbox.
-    Root,
-    /// restic runs with this UID, by which firewall rules match its connections. It never runs without the sandbox.
-    User(u32),
+    /// On a machine where root may not mount, restic runs without the sandbox.
+    Preferred,
+    /// restic never runs without the sandbox.
+    Required,
 }
 
 /// The absolute paths that an operation uses.
@@ -48,20 +47,13 @@ pub(crate) struct Paths {
 }
 
 impl Sandbox {
-    const fn uid(self) -> u32 {
-        match self {
-            Self::Root => 0,
-            Self::User(uid) => uid,
-        }
-    }
-
     /// Irreversibly gives the calling thread a new root, mounted on the empty directory `root`. Returns false if there is no sandbox.
     pub(crate) fn enter(self, root: &Path, paths: &Paths) -> io::Result<bool> {
         if !geteuid().is_root() {
             return Ok(false);
         }
         match unshare_mounts() {
-            Err(Errno::PERM | Errno::ACCESS) if self == Self::Root => {
+            Err(Errno::PERM | Errno::ACCESS) if self == Self::Preferred => {
                 tracing::warn!("cannot create a mount namespace; restic runs without a sandbox");
                 return Ok(false);
             }
@@ -80,16 +72,15 @@ impl Sandbox {
             bind(root, Path::new(device), MountFlags::RDONLY)?;
         }
         // ssh refuses to run as a user without a name.
-        let name = if self == Self::Root { "root" } else { "icefield" };
         fs::create_dir_all(root.join("etc"))?;
-        fs::write(root.join("etc/passwd"), format!("{name}:x:{0}:{0}::/:/bin/false\n", self.uid()))?;
+        fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/false\n")?;
         chroot(root)?;
         chdir("/")?;
         Ok(true)
     }
 
-    /// Switches to the sandbox's user, and keeps only [`FILE_CAPABILITIES`]. It makes nothing but system calls.
-    pub(crate) fn drop_privileges(self) -> rustix::io::Result<()> {
+    /// Keeps only [`FILE_CAPABILITIES`]. It makes nothing but system calls.
+    pub(crate) fn drop_privileges() -> rustix::io::Result<()> {
         let kept = capabilities(None)?.permitted & FILE_CAPABILITIES;
         // UID 0 would regain these in `execve`. Unknown numbers give `EINVAL`.
         for capability in (0..u64::BITS).map(|number| CapabilitySet::from_bits_retain(1 << number)) {
@@ -99,12 +90,6 @@ impl Sandbox {
                     removed => removed?,
                 }
             }
-        }
-        if let Self::User(id) = self {
-            set_keep_capabilities(true)?;
-            set_thread_groups(&[])?;
-            set_thread_res_gid(Gid::from_raw(id), Gid::from_raw(id), Gid::from_raw(id))?;
-            set_thread_res_uid(Uid::from_raw(id), Uid::from_raw(id), Uid::from_raw(id))?;
         }
         set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: kept })?;
         for capability in kept.iter() {

@@ -35,7 +35,7 @@ impl Fixture {
         let root = TempDir::new().unwrap();
         fs::create_dir(root.path().join("data")).unwrap();
         fs::write(root.path().join("data/rows"), "one").unwrap();
-        let repository = open(root.path(), "right").with_sandbox(Sandbox::Root);
+        let repository = open(root.path(), "right").with_sandbox(Sandbox::Preferred);
         assert_eq!(repository.snapshots().await.unwrap_err().kind, ResticErrorKind::Missing);
         repository.init().await.unwrap();
         Self { root, repository }
@@ -97,7 +97,7 @@ async fn a_restore_cannot_follow_a_symlink_out_of_its_sandbox() {
     fs::create_dir(fixture.path("victim")).unwrap();
     let mode = || fs::metadata(fixture.path("victim")).unwrap().mode();
     let before = mode();
-    for (name, sandbox) in [("root", Sandbox::Root), ("user", Sandbox::User(60_000))] {
+    for (name, sandbox) in [("preferred", Sandbox::Preferred), ("required", Sandbox::Required)] {
         let repository = open(fixture.root.path(), "right").with_sandbox(sandbox);
         let target = fixture.path(name);
         repository.restore(&id, &target).await.unwrap();

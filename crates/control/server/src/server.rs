@@ -228,7 +228,8 @@ impl Server {
             renewal_limits: RateLimits::new(App::CERT_RENEWAL_RATE_LIMIT).into(),
             open_streams: Default::default(),
             joining_names: Default::default(),
-            secret_reads: Default::default(),
+            credential_reads: Default::default(),
+            backup_targets: Default::default(),
             request_clock: Default::default(),
             search_lock,
             apply_lock: Default::default(),
@@ -268,6 +269,7 @@ impl Server {
         }
         tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
         tasks.spawn(crate::backups::run(Arc::clone(&app), data.clone()));
+        tasks.spawn_on(crate::backups::retention::run(Arc::clone(&app), data.clone()), &runtimes.bulk);
         tasks.spawn(announce_address(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();

@@ -121,7 +121,7 @@ pub use storage::backup_report::{
 };
 pub use storage::recovery::{
     ClusterBackupKind, ClusterBackupRuns, ClusterBackupStatus, ClusterSnapshot, ExportedRecoveryKey,
-    RepositoryCredentials,
+    RepositoryCredentials, SERVER_REPOSITORIES_PATH, TaskCredentials,
 };
 pub use storage::volume::{
     OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus, VolumeRelease,

@@ -15,7 +15,7 @@ use crate::Access::{
     Admin, Anyone, ClusterDeployer, ClusterViewer, Deployer, Known, Machine, Node, NodeOrAdmin, Server, Viewer,
 };
 use crate::BodySize::{self, Large};
-use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
+use crate::RequestKind::{Backup, Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupRequest, BackupSelection,
@@ -35,9 +35,9 @@ use crate::{
     SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove,
     Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation,
     SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status, SyncResponse,
-    SyncStep, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation,
-    UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease, VolumeRemoval,
-    Volumes,
+    SyncStep, TaskCredentials, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
+    UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease,
+    VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -49,6 +49,10 @@ const WATCH: &[(&str, &str)] = &[
     ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the current state is returned."),
     STALE,
 ];
+
+/// The query parameters of the operations that carry restic's REST protocol.
+const RESTIC_PATH: &[(&str, &str)] =
+    &[("path", "The path in the repository: empty, `config`, `DIRECTORY/` or `DIRECTORY/HASH`.")];
 
 /// Generates a marker type for each entry, which identifies the operation in servers and clients, and lists all in [`OPERATIONS`].
 macro_rules! operations {
@@ -329,9 +333,24 @@ operations! {
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
     /// Returns the key that opens all backups of the cluster. It is audited.
     ExportRecoveryKey() -> ExportedRecoveryKey = post("recovery-key", "/v1/recovery-key", Admin, Write);
-    /// Returns the credentials of a backup repository on which the node has a task.
-    GetTaskCredentials() -> RepositoryCredentials =
+    /// Returns the password of a backup repository on which the node has a task. It is audited.
+    GetTaskCredentials() -> TaskCredentials =
         get("task-credentials", "/v1/nodes/{node}/backup-credentials/{id}", Node, Read);
+    /// Returns a file or a listing of a backup repository on which the node has a task, as in restic's REST protocol.
+    ReadBackupFile() -> Text =
+        get("backup-file", "/v1/nodes/{node}/backup-repositories/{id}", Node, Backup).query(RESTIC_PATH).local();
+    /// Adds a file to a backup repository on which the node has a task. Its name must be the SHA-256 hash of its content.
+    AddBackupFile(FilePart) -> Text = post("backup-file-add", "/v1/nodes/{node}/backup-repositories/{id}", Node, Backup)
+        .query(RESTIC_PATH)
+        .body(BodySize::Part)
+        .read_only()
+        .duplex()
+        .local();
+    /// Deletes a lock of a backup repository on which the node has a task. No other file can be deleted.
+    DeleteBackupLock() -> Text = delete("backup-file-delete", "/v1/nodes/{node}/backup-repositories/{id}", Node, Backup)
+        .query(RESTIC_PATH)
+        .read_only()
+        .local();
     /// Returns the password of a backup repository; to an admin also the secrets of its target. It is audited.
     RevealBackupCredentials() -> RepositoryCredentials =
         post("backup-credentials", "/v1/backups/credentials/{id}", Deployer, Write);

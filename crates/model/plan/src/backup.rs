@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use icefield_placement::ReplicaId;
-use icefield_spec::{BackupTarget, Dump, Name, Retention, Revision};
+use icefield_spec::{Dump, Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -138,17 +138,17 @@ impl PlannedBackups {
     }
 }
 
-/// The permission of a node on a repository that another one stores.
+/// The permission of a node on a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RepositoryAccess {
     /// Reads files, and creates and deletes locks.
     Read,
-    /// Also creates the repository, and adds and deletes files.
-    Write,
+    /// Also creates the repository, and adds files. No node can replace or delete one.
+    Append,
 }
 
-/// One operation on a repository. The agent fetches the password and the target's credentials from the servers.
+/// One operation on a repository. The agent fetches its password from the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupTask {
@@ -156,7 +156,7 @@ pub struct BackupTask {
     pub repository: RepositoryId,
     /// The place where the repository is stored.
     pub location: RepositoryLocation,
-    /// True if a service in a namespace has declared the target, so that requests to it are a tenant's.
+    /// True if a service in a namespace has declared the target, so that a tenant can write anything to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_tenant_target: bool,
     /// The owner of the volume that is backed up or written.
@@ -178,23 +178,20 @@ pub enum RepositoryLocation {
         /// The URL of its agent.
         url: String,
     },
-    /// Any other target.
-    External(BackupTarget),
+    /// Any other target. The node reaches it only through the servers, which have its credentials.
+    External,
 }
 
 /// The operation of a [`BackupTask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum BackupAction {
-    /// Captures a volume, stores it as a snapshot, and then applies the retention.
+    /// Captures a volume, and stores it as a snapshot.
     Backup {
         /// The volume on this node.
         volume: VolumeId,
         /// True if the repository is not known to have existed, and so may be created.
         initialize: bool,
-        /// The snapshots to keep; absent to keep all.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        keep: Option<Retention>,
         /// The command whose output is stored instead of the volume's files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dump: Option<PlannedDump>,

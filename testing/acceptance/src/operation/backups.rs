@@ -104,14 +104,15 @@ fn expect_failure(Scenario { fleet, watchdog, .. }: &Scenario, command: &str, ca
 
 fn kill_during_transfer(scenario: &Scenario, victim: Victim<'_>, command: &str, condition: &str) {
     let shell = scenario.fleet.machines[victim.name].shell();
-    let port = scenario.fleet.s3.endpoint().port();
-    // The transfer hangs after its first megabyte, so it cannot finish before the signal.
-    shell.run(&format!(
-        "nft 'table ip stall {{
-            chain up {{ type filter hook output priority 0; tcp dport {port} quota over 1 mbytes counter drop; }}
-            chain down {{ type filter hook input priority 0; tcp sport {port} quota over 1 mbytes counter drop; }}
-        }}'"
-    ));
+    // The transfer between restic and its agent hangs after its first half megabyte, so it cannot finish before the signal.
+    shell.run(
+        "nft 'table ip stall {
+            chain loopback {
+                type filter hook output priority 0;
+                ip daddr 127.0.0.1 tcp sport >= 32768 tcp dport >= 32768 quota over 512 kbytes counter drop;
+            }
+        }'",
+    );
     thread::scope(|scope| {
         let kill = "nft list table ip stall | grep 'packets [1-9]'; pkill -KILL --exact restic";
         scope.spawn(move || wait_for("the transfer to hang", || shell.try_run(kill)));

@@ -119,6 +119,9 @@ impl BackupRun {
     fn pass(&mut self, steps: u64) -> Result<(), String> {
         for _ in 0..steps {
             self.fleet.pass(1)?;
+            for task in self.fleet.state.retention_tasks() {
+                self.step(BackupStep::FinishRetention(task.id, Ok(task.obsolete(|_| true))));
+            }
             self.check()?;
         }
         Ok(())

@@ -7,17 +7,17 @@ mod budget;
 mod caller;
 #[cfg(test)]
 mod competition;
+mod credential_reads;
 mod namespaces;
 mod scope;
-mod secret_reads;
 mod throttle;
 
 pub use admission::{check_admission, check_rollback, check_session};
 pub use allows::{Denied, allows};
 pub use budget::check_request_size;
 pub use caller::{Caller, Credentials, Peer};
+pub use credential_reads::CredentialReads;
 pub use namespaces::changes_outside;
 pub use scope::Scope;
 pub(crate) use scope::namespace_in;
-pub use secret_reads::{NewSecretRead, SecretReads};
 pub use throttle::RejectionThrottle;

@@ -80,7 +80,8 @@ pub use trust::{
 pub(crate) use volumes::VolumeGroup;
 pub(crate) use volumes::backups::{ActivePolicy, BackupRecord, BackupRecords, Restore, target_node};
 pub use volumes::backups::{
-    BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, TaskRecord, VolumeToRestore,
+    BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, RetentionTask, TaskRecord,
+    VolumeToRestore,
 };
 pub use volumes::{
     MoveAbort, Recovery, StoreCopy, StoreError, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord,

@@ -1,12 +1,13 @@
 //! The schedule of backups, and the choice of their targets.
 
 use icefield_api::{
-    BackupCause, BackupKind, BackupRequest, Backups, ConditionKind, NodeAction, VolumeOwner, VolumeRemoval,
+    BackupCause, BackupKind, BackupRequest, BackupSnapshot, Backups, ConditionKind, NodeAction, VolumeOwner,
+    VolumeRemoval,
 };
 use icefield_cluster::state::{BackupStep, VolumeStep};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{RepositoryAccess, SnapshotId};
-use icefield_spec::{BackupPolicy, BackupTarget, Name, NamedVolume, Quota, Service, Spec};
+use icefield_spec::{BackupPolicy, BackupTarget, Name, NamedVolume, Quota, Retention, Service, Spec, Timestamp};
 
 use crate::declare::{name, spec, store};
 use crate::volumes::{self, assert_condition, assert_refused};
@@ -60,28 +61,82 @@ fn a_target_of_the_cluster_backs_up_all_volumes_that_do_not_opt_out() {
     assert_eq!(scheduled(&world), ["app/0 data", "shared:media media"]);
 }
 
+/// Starts a database that keeps its last two snapshots, and requests three backups. Returns them, oldest first.
+fn with_three_snapshots() -> (World, [SnapshotId; 3]) {
+    let policy = BackupPolicy { keep: Retention { last: 2, ..Retention::NONE }, verify: None, ..to_directory("/a") };
+    let mut world = World::settled(&one_database(2, policy));
+    let snapshots = [(); 3].map(|()| back_up(&mut world, "db/0").unwrap());
+    (world, snapshots)
+}
+
+fn stored(world: &mut World) -> &mut Vec<BackupSnapshot> {
+    world.restic.repositories.values_mut().next().unwrap()
+}
+
+fn is_stored(world: &mut World, id: &SnapshotId) -> bool {
+    stored(world).iter().any(|snapshot| snapshot.id == *id)
+}
+
 #[test]
 fn no_snapshot_is_deleted_by_a_requested_backup_or_in_a_damaged_repository() {
-    let mut world = World::settled(&one_database(2, to_directory("/a")));
-    let keeps_all = |world: &mut World| {
-        let tasks =
-            |world: &World| world.state.node_config(&world.node_of("db/0").unwrap()).unwrap().config.backups.tasks;
-        world.until(700_000, |world| !tasks(world).is_empty());
-        let action = tasks(world).pop_first().unwrap().1.action;
-        world.until(10_000, |world| tasks(world).is_empty());
-        matches!(action, icefield_plan::BackupAction::Backup { keep: None, .. })
-    };
-    assert!(!keeps_all(&mut world), "the first scheduled one");
-    request(&mut world, "db/0", BackupKind::Backup);
-    assert!(keeps_all(&mut world));
+    let (mut world, _) = with_three_snapshots();
+    assert_eq!(stored(&mut world).len(), 3);
+    assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
+    assert_eq!(stored(&mut world).len(), 2);
+    assert_eq!(backups(&world, "db/0").repositories[0].snapshots.len(), 2);
 
     world.restic.fault = Some(BackupCause::Damaged);
     request(&mut world, "db", BackupKind::Verify);
     world.until(5_000, |world| world.status().backups[0].damaged);
     world.restic.fault = None;
-    // Another policy schedules a backup.
-    world.apply(&one_database(2, BackupPolicy { verify: None, ..to_directory("/a") }));
-    assert!(keeps_all(&mut world));
+    assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
+    assert_eq!(stored(&mut world).len(), 3);
+}
+
+#[test]
+fn forged_and_vanished_snapshots_expire_no_real_one() {
+    let (mut world, [first, second, third]) = with_three_snapshots();
+    let real = stored(&mut world).remove(0);
+    assert_eq!(real.id, third);
+    let forge = |number: u64| BackupSnapshot {
+        id: format!("{number:064x}").parse().unwrap(),
+        time: Timestamp::from_millis(u64::from(u32::MAX) * 1_000 + number),
+        ..real.clone()
+    };
+    stored(&mut world).splice(..0, (0..5).map(forge));
+    assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
+    assert_eq!([&first, &second].map(|id| is_stored(&mut world, id)), [false, true]);
+    assert_eq!(stored(&mut world).len(), 7, "only those that the cluster has asked for are deleted");
+
+    *stored(&mut world) = (0..BackupSnapshot::MAX as u64).map(forge).collect();
+    request(&mut world, "db/0", BackupKind::List);
+    world.run(2_000);
+    let listed = backups(&world, "db/0").repositories.remove(0).snapshots;
+    assert!(listed.len() > BackupSnapshot::MAX && listed.iter().any(|one| one.id == second), "a flood hides none");
+}
+
+#[test]
+fn the_retention_runs_without_the_node_survives_a_new_leader_and_earns_no_retry() {
+    let (mut world, [first, ..]) = with_three_snapshots();
+    world.restic.is_pruning_slowly = true;
+    assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
+    let home = world.node_of("db/0").unwrap();
+    let id = world.state.retention_tasks()[0].repository.id;
+    assert!(world.state.task_repository(&home, id).is_none());
+    assert!(world.state.node_config(&home).unwrap().config.backups.is_empty());
+    world.change_leader();
+    assert_eq!(tasks_after(&mut world, 10), 0);
+    assert_eq!(world.state.retention_tasks().len(), 1);
+
+    world.restic.cannot_prune = true;
+    world.restic.is_pruning_slowly = false;
+    world.run(1_000);
+    assert_condition(&world, "the snapshot is saved, but old ones cannot be deleted");
+    world.restic.cannot_prune = false;
+    assert_eq!(tasks_after(&mut world, 10), 0);
+    assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
+    assert!(!is_stored(&mut world, &first));
+    assert_eq!(conditions(&world), []);
 }
 
 #[test]
@@ -195,7 +250,7 @@ fn only_the_node_with_a_task_has_access_and_only_while_it_runs() {
     let holder = holder(&world);
     let id = backups(&world, "db/0").repositories[0].id;
     let grants = |world: &World| world.state.node_config(&holder).unwrap().config.backups.grants;
-    assert_eq!(grants(&world)[&id], [(home.clone(), RepositoryAccess::Write)].into());
+    assert_eq!(grants(&world)[&id], [(home.clone(), RepositoryAccess::Append)].into());
     assert!(world.state.task_repository(&home, id).is_some());
     assert!(world.state.task_repository(&holder, id).is_none());
 

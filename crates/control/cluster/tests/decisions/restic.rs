@@ -6,6 +6,8 @@ use icefield_api::{
     BackupCause, BackupFailure, BackupSnapshot, BackupTaskState, CaptureMethod, CopyProgress, StoredVolume,
     VolumeMetadata,
 };
+use icefield_cluster::state::BackupStep;
+use icefield_cluster::{Command, State};
 use icefield_plan::{BackupAction, BackupTask, Epoch, RepositoryId, SnapshotId, VolumeId};
 use icefield_spec::Timestamp;
 
@@ -19,11 +21,28 @@ pub(crate) struct Restic {
     pub(crate) fault: Option<BackupCause>,
     /// True while no task finishes.
     pub(crate) is_slow: bool,
+    /// True while no retention finishes.
+    pub(crate) is_pruning_slowly: bool,
+    /// True if the retention fails.
+    pub(crate) cannot_prune: bool,
     /// The number of finished tasks.
     pub(crate) finished: u32,
 }
 
 impl Restic {
+    /// Does what the leader does for one backup that waits for its retention.
+    pub(crate) fn apply_retention(&mut self, state: &State, at: Timestamp) -> Option<Command> {
+        let task = state.retention_tasks().pop().filter(|_| !self.is_pruning_slowly)?;
+        let snapshots = self.repositories.get_mut(&task.repository.id)?;
+        let mut deleted = Err(BackupFailure::new(BackupCause::Damaged, "restic failed"));
+        if !self.cannot_prune {
+            let obsolete = task.obsolete(|id| snapshots.iter().any(|snapshot| snapshot.id == *id));
+            snapshots.retain(|snapshot| !obsolete.contains(&snapshot.id));
+            deleted = Ok(obsolete);
+        }
+        Some(Command::Backup { at, step: BackupStep::FinishRetention(task.id, deleted) })
+    }
+
     pub(crate) fn run(
         &mut self,
         task: &BackupTask,

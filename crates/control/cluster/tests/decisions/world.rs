@@ -161,6 +161,7 @@ impl World {
             let fence = grant_singleton_lease(&self.state, &mut self.seen, &self.config, node, now);
             agent.receive_response(sent, known, fence, self.state.offered_config(node), self.now);
         }
+        commands.extend(self.restic.apply_retention(&self.state, now));
         for command in commands {
             self.propose(command);
         }

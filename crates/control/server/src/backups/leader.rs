@@ -18,8 +18,8 @@ use crate::http::handlers::recovery::credentials;
 
 /// The interval between two checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The disk space that a test restore leaves free, in bytes.
-const DISK_RESERVE_BYTES: u64 = 256 << 20;
+/// The disk space that restic must leave free, in bytes.
+pub(super) const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Takes and tests backups whenever this server is the leader, until cancelled. `data` is the server's directory.
 #[tracing::instrument(name = "cluster_backup", skip_all)]

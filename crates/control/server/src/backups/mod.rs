@@ -2,9 +2,13 @@
 //! repositories, container images and Nix closures are packages, too.
 //!
 //! `leader` takes and tests the snapshots when the state says so, and `download` reads one into a server's directory.
+//!
+//! For the backups of volumes, `targets` connects to the buckets on behalf of nodes, and `retention` deletes expired snapshots.
 
 mod download;
 mod leader;
+pub(crate) mod retention;
+mod targets;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,6 +18,7 @@ use icefield_restic::ResticError;
 
 pub use self::download::{DownloadedBackup, download_backup};
 pub(crate) use self::leader::run;
+pub(crate) use self::targets::Targets;
 
 /// The ID of the repository, which is its directory in the target.
 const REPOSITORY: &str = "control-plane";

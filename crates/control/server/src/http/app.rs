@@ -3,9 +3,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use icefield_api::{AuditRecord, ErrorBody, ErrorCode, NodeCondition, ServerStatus, Stale, StateVersion, Status};
 use icefield_client::{Http, HttpOptions, Keyring};
-use icefield_cluster::access::{RejectionThrottle, SecretReads};
+use icefield_cluster::access::{CredentialReads, RejectionThrottle};
 use icefield_cluster::observe::Observations;
-use icefield_cluster::state::{Outdated, Proposal, Rejection};
+use icefield_cluster::state::{Author, Outdated, Proposal, Rejection};
 use icefield_cluster::{Applied, Command, Rate, RateLimits, State, view};
 use icefield_pki::{ExpectedPeer, Identity, LocalToken};
 use icefield_raft::{Group, Leader, MemberInfo, ProposeError, Timings};
@@ -73,8 +73,10 @@ pub(crate) struct App {
     pub(crate) open_streams: OpenStreams,
     /// The node names reserved for pool machines that are joining.
     pub(crate) joining_names: JoiningNames,
-    /// Limits audit entries for secret reads by nodes.
-    pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
+    /// Limits audit entries for the credentials that nodes fetch.
+    pub(crate) credential_reads: parking_lot::Mutex<CredentialReads>,
+    /// The connections to the targets of volumes' backups.
+    pub(crate) backup_targets: crate::backups::Targets,
     /// Timestamps requests, for the expiry of idempotency keys.
     pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
     /// Held during a rebalance search, so that only one runs at a time.
@@ -145,6 +147,18 @@ impl App {
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
     pub(crate) async fn audit(&self, facts: AuditRecord) -> Result<(), ApiError> {
         outcome_to_result(self.group.propose(Command::Audit { facts }).await?).map(drop)
+    }
+
+    /// Writes into the audit log that a node gets these credentials, each by name. Those that it has read before are omitted.
+    pub(crate) async fn audit_credentials(&self, reader: &Author, mut names: Vec<String>) -> Result<(), ApiError> {
+        const NAMES_PER_ENTRY: usize = 20;
+        names.retain(|name| self.credential_reads.lock().is_new(&reader.actor, &reader.from, name));
+        for names in names.chunks(NAMES_PER_ENTRY) {
+            self.audit(reader.clone().facts(None, format!("read {}", names.join(", ")))).await?;
+            let mut reads = self.credential_reads.lock();
+            names.iter().for_each(|name| reads.record(&reader.actor, &reader.from, name));
+        }
+        Ok(())
     }
 
     /// Replicates the command of a request, and returns the version of the state that includes it.

@@ -63,6 +63,8 @@ impl Reads<()> for Write {}
 impl Reads<SessionRequest> for Body {}
 impl Reads<Alive> for Body {}
 impl Reads<FilePart> for Bytes {}
+impl Reads<()> for Request {}
+impl Reads<FilePart> for Request {}
 impl<T> Reads<T> for JsonWrite<T> {}
 impl<T> Reads<T> for JsonBody<T> {}
 

@@ -81,6 +81,7 @@ pub(crate) const fn request_limit(kind: RequestKind) -> RequestLimit {
         RequestKind::Compute => (8, 4, "plans and applies"),
         RequestKind::Stream => (512, 4, "logs"),
         RequestKind::Session => (256, 4, "sessions"),
+        RequestKind::Backup => (1_024, 4, "backup transfers"),
     };
     RequestLimit { total, divisor, noun }
 }

@@ -13,10 +13,10 @@ use super::auth::guard::handle_request;
 use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
-    autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
-    metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, routes, scale, secrets, series,
-    servers, services, sessions, silences, specs, stack_rollback, stacks, trust, usage, volume_backups, volume_moves,
-    volumes,
+    autoscale, backup_repositories, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs,
+    live, login, mesh, metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, routes, scale,
+    secrets, series, servers, services, sessions, silences, specs, stack_rollback, stacks, trust, usage,
+    volume_backups, volume_moves, volumes,
 };
 use super::peer::rpc;
 
@@ -121,6 +121,9 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(RegisterServerKey, secrets::server_key),
         route(ExportRecoveryKey, recovery::export_key),
         route(GetTaskCredentials, recovery::task_credentials),
+        route(ReadBackupFile, backup_repositories::serve),
+        route(AddBackupFile, backup_repositories::serve),
+        route(DeleteBackupLock, backup_repositories::serve),
         route(RevealBackupCredentials, recovery::reveal_credentials),
         route(SendPackage, packages::receive),
         route(PublishClosure, closure_cache::publish),

@@ -17,11 +17,13 @@ pub enum RequestKind {
     Stream,
     /// Sessions with running replicas. Their bodies go in both directions until one side ends the session.
     Session,
+    /// Requests of restic on a node for a backup repository. Their bodies are streamed.
+    Backup,
 }
 
 impl RequestKind {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Heartbeat,
         Self::NodeConfig,
         Self::Watch,
@@ -30,6 +32,7 @@ impl RequestKind {
         Self::Compute,
         Self::Stream,
         Self::Session,
+        Self::Backup,
     ];
 }
 

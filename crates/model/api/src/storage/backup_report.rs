@@ -27,7 +27,7 @@ pub enum BackupTaskState {
     Running(CopyProgress),
     /// The task has succeeded.
     Done {
-        /// The repository's snapshots, newest first. A restore reports none.
+        /// The repository's snapshots, newest first, except that a backup names its own first. A restore reports none.
         #[serde(deserialize_with = "bounded::first::<_, _, { BackupSnapshot::MAX }>")]
         snapshots: Vec<BackupSnapshot>,
     },
@@ -144,6 +144,9 @@ pub enum BackupCause {
     /// A user has cancelled the task.
     #[error("cancelled")]
     Cancelled,
+    /// The backup has succeeded, but the leader cannot apply the retention.
+    #[error("the snapshot is saved, but old ones cannot be deleted")]
+    Retention,
     /// The node has no restic.
     #[error("restic is not installed")]
     ResticMissing,
@@ -156,7 +159,7 @@ impl BackupCause {
     /// Returns the next step for an operator, if there is one besides a retry.
     pub const fn hint(self) -> Option<&'static str> {
         Some(match self {
-            Self::Unreachable | Self::Stalled => "check that the node can reach the target",
+            Self::Unreachable | Self::Stalled => "check that the servers and the node can reach the target",
             Self::AccessDenied => "check the target's secrets and permissions",
             Self::TargetFull => "free space on the target, or declare another one",
             Self::NoTarget => "add a node, or declare a target: backup(target = s3_target(…))",
@@ -166,6 +169,7 @@ impl BackupCause {
             Self::SnapshotMissing => "`icefield backup list OWNER` shows the snapshots",
             Self::Locked => "wait for the other restic to exit; the lock of a dead machine expires after 30 minutes",
             Self::DiskFull => "free space on the node",
+            Self::Retention => "check the leader's restic and the repository; the next scheduled backup tries again",
             Self::ResticMissing => "install restic on the node",
             Self::Capture | Self::Dump | Self::Interrupted | Self::Cancelled | Self::Other => return None,
         })

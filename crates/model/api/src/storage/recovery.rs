@@ -28,9 +28,21 @@ pub struct RepositoryCredentials {
     pub target: BackupTarget,
     /// The repository's password.
     pub password: SecretValue,
-    /// The secrets that the repository's target names. Only admins and nodes get them.
+    /// The secrets that the repository's target names. Only admins get them.
     pub secrets: BTreeMap<SecretName, SecretValue>,
 }
+
+/// The credentials that a node gets for a backup task. Those of the target stay on the servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskCredentials {
+    /// The schema version of the response.
+    pub schema: u32,
+    /// The repository's password.
+    pub password: SecretValue,
+}
+
+/// The path at which an agent serves the repositories on its node to the servers. A repository's ID follows.
+pub const SERVER_REPOSITORIES_PATH: &str = "/v1/stored-backups/";
 
 /// A task of the leader on the repository of the control plane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

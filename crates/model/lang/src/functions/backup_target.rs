@@ -38,7 +38,7 @@ pub(crate) static S3_TARGET: Function = Function {
 pub(crate) static SFTP_TARGET: Function = Function {
     doc: FunctionDoc {
         name: "sftp_target",
-        summary: "A directory on an SFTP server, for backup(). The machines need ssh.",
+        summary: "A directory on an SFTP server, for backup(). For the backups of the control plane, the servers need ssh.",
         parameters: &[
             positional(
                 "location",
@@ -72,12 +72,12 @@ pub(crate) static SFTP_TARGET: Function = Function {
 pub(crate) static DIRECTORY_TARGET: Function = Function {
     doc: FunctionDoc {
         name: "directory_target",
-        summary: "A directory on the machines, such as a network mount or a second disk, for backup(). Volumes in a namespace can use it \
+        summary: "A directory on the servers, such as a network mount or a second disk, for backup(). Volumes in a namespace can use it \
          only as the cluster's target.",
         parameters: &[positional(
             "path",
             "\"/mnt/backups\"",
-            "The absolute path. All machines must see the same files there.",
+            "The absolute path. All servers must see the same files there.",
         )],
         example: "volumes = {\"data\": volume(backup = backup(target = directory_target(\"/mnt/backups\")))}",
     },

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupTarget, Name, Schedule, SecretName, ServiceName, Spec, Unit};
+use crate::{BackupTarget, Name, Schedule, SecretName, ServiceName, Spec, Timestamp, Unit};
 
 /// The schedule, retention and target of backups. It is not part of a unit, so changing it restarts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -83,6 +83,30 @@ impl Retention {
             .into_iter()
             .zip(counts)
             .filter(|(_, count)| *count > 0)
+    }
+
+    /// Returns for each snapshot whether it is kept, given their times, newest first. Periods are those of UTC, and weeks those of ISO 8601.
+    pub fn select(self, times: &[Timestamp]) -> Vec<bool> {
+        let mut kept: Vec<bool> = (0..times.len()).map(|index| index < self.last as usize).collect();
+        let periods = [
+            (self.hourly, "%Y %j %H"),
+            (self.daily, "%Y %j"),
+            (self.weekly, "%G %V"),
+            (self.monthly, "%Y %m"),
+            (self.yearly, "%Y"),
+        ];
+        for (count, format) in periods {
+            let period = |time: &Timestamp| {
+                let time = jiff::Timestamp::from_millisecond(time.millis().cast_signed()).unwrap_or_default();
+                time.strftime(format).to_string()
+            };
+            let mut newest_of_each = Vec::from_iter(times.iter().map(period).enumerate());
+            newest_of_each.dedup_by(|(_, older), (_, newer)| older == newer);
+            for (index, _) in newest_of_each.into_iter().take(count as usize) {
+                kept[index] = true;
+            }
+        }
+        kept
     }
 }
 
@@ -205,4 +229,35 @@ impl Spec {
 
 fn is_zero(value: &u32) -> bool {
     *value == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rule_keeps_the_newest_snapshot_of_its_last_periods() {
+        // The 4th of January is a Monday. The 3rd is in the last week of 2026.
+        let times = [
+            "2027-01-04T10:30",
+            "2027-01-04T10:00",
+            "2027-01-04T09:00",
+            "2027-01-03T23:59",
+            "2026-12-31T12:00",
+            "2026-11-01T00:00",
+        ]
+        .map(|time| format!("{time}Z").parse::<jiff::Timestamp>().unwrap())
+        .map(|time| Timestamp::from_millis(time.as_millisecond().cast_unsigned()));
+        for (keep, expected) in [
+            (Retention { last: 2, ..Retention::NONE }, "xx...."),
+            (Retention { hourly: 2, ..Retention::NONE }, "x.x..."),
+            (Retention { daily: 3, ..Retention::NONE }, "x..xx."),
+            (Retention { weekly: 3, ..Retention::NONE }, "x..x.x"),
+            (Retention { monthly: 9, ..Retention::NONE }, "x...xx"),
+            (Retention { last: 2, yearly: 2, ..Retention::NONE }, "xx..x."),
+        ] {
+            let kept: String = keep.select(&times).into_iter().map(|is_kept| if is_kept { 'x' } else { '.' }).collect();
+            assert_eq!(kept, expected, "{keep:?}");
+        }
+    }
 }

@@ -42,7 +42,7 @@ pub enum BackupTarget {
         /// The server's public key: `ssh-ed25519 AAAA…`.
         host_key: String,
     },
-    /// A directory that is mounted on the machines. Volumes in a namespace cannot name one.
+    /// A directory that is mounted on the servers. Volumes in a namespace cannot name one.
     Directory {
         /// The absolute path.
         path: String,

@@ -217,6 +217,7 @@ impl AgentLoop {
         let peers = volumes::routes::peer_routes(self.holds.clone()).merge(self.node_target.peer_routes());
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::server_routes(self.holds.clone()));
+        let router = router.merge(self.node_target.server_routes());
         let router = router.merge(crate::metrics::router(Arc::clone(&self.collector)));
         link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, peers)));
         link

@@ -1,4 +1,4 @@
-//! Captures a volume, stores it as a snapshot, and applies the retention.
+//! Captures a volume, and stores it as a snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use icefield_api::{BackupCause, BackupFailure, BackupSnapshot, CaptureMethod, Co
 use icefield_plan::{BackupAction, BackupTask, BackupTaskId, PlannedDump, VolumeId};
 use icefield_restic::Repository;
 use icefield_runtime::data::VolumeDir;
-use icefield_spec::{Bytes, Retention};
+use icefield_spec::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::capture::{Capture, Capturer};
+use super::connection::RepositoryConnection;
 use super::labels::{FileTotals, labels, list};
 use super::tasks::{PROGRESS_INTERVAL, TaskRun, blocking};
 
@@ -87,45 +88,36 @@ impl PendingCapture {
     }
 }
 
-/// Backs up a volume, and returns the snapshots that the repository has afterwards.
+/// Backs up a volume, and returns the snapshots that the repository has afterwards, the new one first.
 pub(super) async fn back_up(
     run: &TaskRun,
-    repository: &Repository,
+    RepositoryConnection { repository, tunnel }: &RepositoryConnection,
     capture: PendingCapture,
     volume: VolumeId,
     initialize: bool,
-    keep: Option<&Retention>,
 ) -> Result<Vec<BackupSnapshot>, BackupFailure> {
     let initialized = async { if initialize { repository.init().await.map_err(Into::into) } else { Ok(()) } };
     let (capture, ()) = tokio::try_join!(capture.wait(run), initialized)?;
-    let id = store(run, repository, &capture, volume).await?;
+    store(run, repository, &capture, volume).await?;
     drop(capture);
+    let id = tunnel.commit().await?;
 
-    let mut snapshots = list(&repository.snapshots().await?);
-    if let Some(keep) = keep
-        && snapshots.len() > keep.last.max(1) as usize
-    {
-        repository.apply_retention(keep).await.map_err(|mut error| {
-            error.detail = format!("snapshot {id:.8} is saved, but old ones cannot be deleted: {}", error.detail);
-            error
-        })?;
-        snapshots = list(&repository.snapshots().await?);
-    }
-    if !snapshots.iter().any(|snapshot| snapshot.id.as_str().starts_with(&id)) {
-        let detail =
-            format!("the new snapshot {id:.8} is not in the repository; check the node's clock and the target");
+    let mut snapshots = repository.snapshots().await?;
+    snapshots.sort_by_key(|snapshot| snapshot.id == id);
+    if snapshots.last().is_none_or(|snapshot| snapshot.id != id) {
+        let detail = format!("the new snapshot {id:.8} is not in the repository; check the target");
         return Err(BackupFailure::new(BackupCause::Other, detail));
     }
-    Ok(snapshots)
+    Ok(list(&snapshots))
 }
 
-/// Writes a snapshot, and returns a prefix of its ID.
+/// Writes the data of a snapshot, and checks that it is complete.
 async fn store(
     run: &TaskRun,
     repository: &Repository,
     capture: &Capture,
     volume: VolumeId,
-) -> Result<String, BackupFailure> {
+) -> Result<(), BackupFailure> {
     let directory = capture.directory(volume);
     let totals = blocking("measure the captured files", move || FileTotals::measure(&directory)).await?;
     run.progress.send_replace(CopyProgress { copied: Bytes::new(0), total: Bytes::new(totals.bytes) });
@@ -134,10 +126,9 @@ async fn store(
     let summary = repository.backup(&capture.directory(volume), &[name], &labels).await?;
     // restic skips files that vanish, without an error.
     if summary.files != totals.files {
-        repository.discard(&labels).await?;
         let detail = format!("restic found {} files instead of {}", summary.files, totals.files);
         return Err(BackupFailure::new(BackupCause::Capture, detail));
     }
-    tracing::info!(?summary, method = %capture.method, "saved a snapshot");
-    Ok(summary.snapshot)
+    tracing::info!(?summary, method = %capture.method, "uploaded a snapshot");
+    Ok(())
 }

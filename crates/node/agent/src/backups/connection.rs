@@ -1,66 +1,122 @@
-//! Opens the repository of a task.
+//! Opens the repository of a task. The node gets its password, but never the credentials of its target.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::operations::GetTaskCredentials;
-use icefield_api::{BackupCause, BackupFailure, RepositoryCredentials};
-use icefield_plan::RepositoryLocation;
-use icefield_restic::{Location, Repository, Sandbox};
-use icefield_runtime::accounts::TENANT_REQUESTS_UID;
-use icefield_spec::Bytes;
+use axum::response::{IntoResponse as _, Response};
+use icefield_api::operations::{GetTaskCredentials, ReadBackupFile};
+use icefield_api::{BackupCause, BackupFailure, TaskCredentials, TypedOperation as _};
+use icefield_client::{Http, HttpOptions};
+use icefield_plan::{BackupAction, RepositoryId, RepositoryLocation};
+use icefield_restic::rest::{Access, RestRequest, StoreError, Tunnel};
+use icefield_restic::{Repository, Sandbox};
+use icefield_spec::{Bytes, Name};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::node_target::{Tunnel, TunnelFault};
+use super::node_target::PATH_PREFIX;
 use super::tasks::TaskRun;
+use crate::Security;
+use crate::servers::Servers;
 
 /// The time for which a failed request for credentials is retried. It covers a leader election, and a server that lags.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A repository, with the tunnel to the node that stores it.
+/// The time after which the HTTP client is replaced. A backup may outlast the node's certificate.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A repository, with the tunnel that leads to it.
 pub(super) struct RepositoryConnection {
     pub(super) repository: Repository,
-    tunnel: Option<Tunnel>,
+    pub(super) tunnel: Tunnel,
 }
 
 impl RepositoryConnection {
     pub(super) async fn open(run: &TaskRun) -> Result<Self, BackupFailure> {
-        let id = run.task.repository.to_string();
         let credentials = fetch_credentials(run).await?;
-        let (location, tunnel) = match &run.task.location {
-            RepositoryLocation::External(target) => (Location::of(target, &id, &credentials.secrets)?, None),
-            RepositoryLocation::Node { node, url } => {
-                let tunnel = Tunnel::open(&run.context.security, node, url, run.task.repository)
-                    .await
-                    .map_err(|error| BackupFailure::new(BackupCause::Unreachable, error.to_string()))?;
-                (Location::rest(tunnel.url()), Some(tunnel))
-            }
-        };
+        let context = &run.context;
+        let upstream = Arc::new(Upstream {
+            security: context.security.clone(),
+            servers: context.servers.clone(),
+            node: context.node.clone(),
+            repository: run.task.repository,
+            location: run.task.location.clone(),
+            client: Mutex::default(),
+        });
+        let access = if matches!(run.task.action, BackupAction::Backup { .. }) { Access::Append } else { Access::Read };
+        let tunnel = Tunnel::open(access, move |request| Arc::clone(&upstream).forward(request)).await?;
         // The fleet's repositories need a sandbox too: a compromised node may have written them.
-        let is_tenant_url = run.task.is_tenant_target && tunnel.is_none();
-        let sandbox = if is_tenant_url { Sandbox::User(TENANT_REQUESTS_UID) } else { Sandbox::Root };
+        let sandbox = if run.task.is_tenant_target { Sandbox::Required } else { Sandbox::Preferred };
         let progress = run.progress.clone();
-        let repository = Repository::new(location, credentials.password, &run.scratch().join("restic"))
-            .with_search_path(&run.context.tool_path)
+        let repository = Repository::new(tunnel.location(), credentials.password, &run.scratch().join("restic"))
+            .with_search_path(&context.tool_path)
             .with_sandbox(sandbox)
             .with_progress(move |restic| progress.send_modify(|progress| progress.copied = Bytes::new(restic.done)));
         Ok(Self { repository, tunnel })
     }
+}
 
-    /// Adds the tunnel's knowledge to a failure, of which restic has seen only an HTTP status.
-    pub(super) fn explain(&self, failure: BackupFailure) -> BackupFailure {
-        if !matches!(failure.cause, BackupCause::Unreachable | BackupCause::Stalled | BackupCause::Other) {
-            return failure;
+/// The machine that serves a repository: the node that stores it, or else the server that gets this node's heartbeats.
+struct Upstream {
+    security: Security,
+    servers: Servers,
+    /// This node.
+    node: Name,
+    repository: RepositoryId,
+    location: RepositoryLocation,
+    /// The HTTP client, and the time of its creation.
+    client: Mutex<Option<(Http, Instant)>>,
+}
+
+impl Upstream {
+    async fn forward(self: Arc<Self>, request: RestRequest) -> Response {
+        let client = self.client();
+        let response = match &self.location {
+            RepositoryLocation::Node { node, url } => {
+                let response = request.forward(&client, &format!("{url}{PATH_PREFIX}{}/", self.repository)).await;
+                response.map_err(|reason| StoreError::unreachable(format!("node {node}: {reason}")))
+            }
+            RepositoryLocation::External => self.ask_server(&client, request).await.map_err(StoreError::interrupted),
+        };
+        response.unwrap_or_else(|error| error.into_response())
+    }
+
+    async fn ask_server(&self, client: &reqwest::Client, request: RestRequest) -> Result<Response, String> {
+        let server = || {
+            let servers = self.servers.client();
+            servers.servers().get(servers.preferred()).cloned()
+        };
+        let used = server().ok_or("no server is known")?;
+        let path = ReadBackupFile::OPERATION.path.replace("{node}", self.node.as_str());
+        let prefix = format!("{used}{}?path=", path.replace("{id}", &self.repository.to_string()));
+        // A frozen server would never respond. restic repeats the request.
+        let replaced = async {
+            while server().as_ref() == Some(&used) {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            response = request.forward(client, &prefix) => response.map_err(|reason| format!("{used}: {reason}")),
+            () = replaced => Err(format!("the agent has left the server {used}")),
         }
-        match self.tunnel.as_ref().and_then(Tunnel::fault) {
-            Some(TunnelFault::Full) => BackupFailure::new(BackupCause::TargetFull, failure.detail),
-            Some(TunnelFault::Unreachable(reason)) => BackupFailure::new(BackupCause::Unreachable, reason),
-            None => failure,
-        }
+    }
+
+    fn client(&self) -> reqwest::Client {
+        // On a shared connection, large bodies would delay heartbeats.
+        let options = HttpOptions { separate_connections: true, connect: CONNECT_TIMEOUT, ..HttpOptions::default() };
+        let create = || match &self.location {
+            RepositoryLocation::Node { node, .. } => self.security.node_http_client(options, node),
+            RepositoryLocation::External => self.security.separate_server_client(options),
+        };
+        let mut client = self.client.lock();
+        client.take_if(|(_, created)| created.elapsed() >= CLIENT_LIFETIME);
+        client.get_or_insert_with(|| (create(), Instant::now())).0.client()
     }
 }
 
-async fn fetch_credentials(run: &TaskRun) -> Result<RepositoryCredentials, BackupFailure> {
+async fn fetch_credentials(run: &TaskRun) -> Result<TaskCredentials, BackupFailure> {
     let start = Instant::now();
     loop {
         let client = run.context.servers.connected().await;

@@ -12,7 +12,7 @@ use icefield_spec::{Bytes, Timestamp};
 
 /// The number and the size of the regular files in a tree. Each hard link counts.
 ///
-/// A snapshot is tagged with them before it is written. So a restore detects one that lacks files, even if its backup could not delete it.
+/// A snapshot is tagged with them before it is written. So a restore detects one that lacks files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct FileTotals {
     pub(super) files: u64,

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use icefield_api::{BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CopyProgress};
 use icefield_plan::{BackupAction, BackupTask, BackupTaskId};
-use icefield_restic::Repository;
 use icefield_runtime::data::DataDir;
 use icefield_spec::Name;
 use tokio::sync::{mpsc, watch};
@@ -43,7 +42,7 @@ pub(crate) struct BackupContext {
     pub(crate) security: Security,
     pub(crate) store: VolumeStore,
     pub(crate) capturer: Capturer,
-    /// The search path for restic and ssh.
+    /// The search path for restic.
     pub(crate) tool_path: String,
     pub(crate) events: mpsc::UnboundedSender<AgentEvent>,
 }
@@ -140,7 +139,7 @@ impl TaskRun {
         blocking("create a temporary directory", move || create_private_directory(&path)).await?;
         let connection = RepositoryConnection::open(self).await?;
         tokio::select! {
-            result = self.perform(&connection.repository, capture) => result.map_err(|failure| connection.explain(failure)),
+            result = self.perform(&connection, capture) => result.map_err(|failure| connection.tunnel.explain(failure)),
             // A repository can hold more than it claims. A list writes nothing.
             failure = until_disk_is_low(&scratch.dirs), if self.task.action != BackupAction::List => Err(failure),
         }
@@ -148,13 +147,14 @@ impl TaskRun {
 
     async fn perform(
         &self,
-        repository: &Repository,
+        connection: &RepositoryConnection,
         capture: Option<PendingCapture>,
     ) -> Result<Vec<BackupSnapshot>, BackupFailure> {
+        let repository = &connection.repository;
         match &self.task.action {
-            BackupAction::Backup { volume, initialize, keep, .. } => {
+            BackupAction::Backup { volume, initialize, .. } => {
                 let capture = capture.expect("`PendingCapture::for_tasks` covers every backup");
-                back_up(self, repository, capture, *volume, *initialize, keep.as_ref()).await
+                back_up(self, connection, capture, *volume, *initialize).await
             }
             BackupAction::Verify => verify(self, repository).await,
             BackupAction::List => Ok(list(&repository.snapshots().await?)),

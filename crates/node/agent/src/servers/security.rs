@@ -30,6 +30,14 @@ impl Security {
         }
     }
 
+    /// Returns a further HTTP client for requests to the servers. It does not follow renewals of this node's certificate.
+    pub(crate) fn separate_server_client(&self, options: HttpOptions) -> Http {
+        match self {
+            Self::Plain(token) => Http::local(options, token),
+            Self::Tls(keyring) => Http::new(options, Some(keyring.client_config(ExpectedPeer::Server))),
+        }
+    }
+
     /// Returns the HTTP client for requests to the servers.
     pub(crate) fn server_http_client(&self) -> Http {
         match self {

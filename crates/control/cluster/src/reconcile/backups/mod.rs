@@ -37,7 +37,7 @@ const MAX_REFUSALS: usize = 100;
 /// Returns the command that finishes or else starts tasks and restores.
 pub(super) fn due(state: &State, seen: &Observations, agenda: &mut BackupAgenda, now: Timestamp) -> Option<Command> {
     let finish = |(id, task): (&BackupTaskId, _)| Some(BackupUpdate::Finish(*id, result(state, seen, *id, task, now)?));
-    let mut updates: Vec<BackupUpdate> = state.backups.tasks.iter().filter_map(finish).take(MAX_RESULTS).collect();
+    let mut updates: Vec<BackupUpdate> = state.backups.node_tasks().filter_map(finish).take(MAX_RESULTS).collect();
     if updates.is_empty() {
         updates.extend(state.backups.restores.values().find_map(|restore| restores::end(state, seen, restore)));
     }
@@ -75,6 +75,10 @@ fn result(
     let fail = |cause, detail: String| Some(Err(BackupFailure::new(cause, detail)));
     let report = seen.node(node.as_str()).and_then(|observed| observed.backup_task(id));
     match (report, &task.action) {
+        // Only the leader's own retention can report this, because it counts as a saved snapshot.
+        (Some(BackupTaskState::Failed(failure)), _) if failure.cause == BackupCause::Retention => {
+            return fail(BackupCause::Other, failure.detail.to_string());
+        }
         (Some(BackupTaskState::Failed(failure)), _) => return Some(Err(failure.clone())),
         (Some(BackupTaskState::Done { snapshots }), BackupAction::Backup { volume, .. })
             if snapshots.iter().all(|snapshot| snapshot.volume != *volume) =>

@@ -78,6 +78,8 @@ pub(super) fn new_task(
         secrets_namespace: repository.secrets_namespace.clone(),
         volume: subject.clone(),
         action,
+        keep: None,
+        is_saved: false,
         restore: None,
     }
 }
@@ -123,9 +125,9 @@ fn plan_backup(
     let is_requested = state.backups.requests.contains(&(subject.clone(), BackupKind::Backup));
     // In a damaged repository, a new snapshot reuses the damaged data, and an old one may be the last that can be restored.
     let keep = (!is_requested && !repository.damaged).then_some(policy.keep);
-    let action = BackupAction::Backup { volume: volume.id, initialize: !repository.initialized, keep, dump };
+    let action = BackupAction::Backup { volume: volume.id, initialize: !repository.initialized, dump };
     let task = new_task(subject, &repository, &volume.node, action, now);
-    Ok(TaskRecord { volume: BackupSubject::new(owner, &volume.key), ..task })
+    Ok(TaskRecord { volume: BackupSubject::new(owner, &volume.key), keep, ..task })
 }
 
 /// Checks that a volume can be captured now, and has its owner's newest data.

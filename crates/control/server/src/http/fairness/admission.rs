@@ -111,7 +111,7 @@ impl Admission {
     /// released; only a streaming response keeps its slot.
     pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
-            || matches!(kind, RequestKind::Stream | RequestKind::Session);
+            || matches!(kind, RequestKind::Stream | RequestKind::Session | RequestKind::Backup);
         let Admitted { slot, requester, .. } = admitted;
         // Requests that were admitted together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)

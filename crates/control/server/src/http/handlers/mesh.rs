@@ -17,6 +17,7 @@ use super::enroll::{invalid_csr, no_signer, no_trust};
 use super::secrets::secret_name;
 use super::secrets::set_own_secret;
 use crate::http::app::{App, name};
+use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::monitoring::{add_event, secret};
@@ -51,6 +52,7 @@ impl DenialLimits {
 pub(crate) async fn certificate(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
+    sender: Sender,
     body: JsonBody<ServiceCertificateRequest>,
 ) -> Result<Json<ServiceCertificate>, ApiError> {
     let node = name(&node)?;
@@ -64,7 +66,13 @@ pub(crate) async fn certificate(
         None => local_ca(&app, &spec.cluster).await.map(|own| (own.clone(), Bundle::from(&own)))?,
     };
     let certificate = signer.issue_for_service(&request, (&spec.cluster, &service), app.clock.now());
-    Ok(Json(ServiceCertificate { schema: SCHEMA, certificate: certificate.map_err(invalid_csr)?, bundle }))
+    let certificate = certificate.map_err(invalid_csr)?;
+    // The node gets it even if this fails, because its service needs it. The next renewal is then audited.
+    if let Err(error) = app.audit_credentials(&sender.author, vec![format!("the mesh certificate of {service}")]).await
+    {
+        tracing::warn!(%node, ?error, "cannot record a mesh certificate in the audit log yet");
+    }
+    Ok(Json(ServiceCertificate { schema: SCHEMA, certificate, bundle }))
 }
 
 /// Records the calls that a node has denied as events.

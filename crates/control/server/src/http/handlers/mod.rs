@@ -1,6 +1,7 @@
 //! The handlers of the API's operations, by resource. `router` lists them.
 
 pub(crate) mod autoscale;
+pub(crate) mod backup_repositories;
 pub(crate) mod bases;
 pub(crate) mod closure_cache;
 pub(crate) mod closures;

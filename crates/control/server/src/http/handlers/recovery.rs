@@ -7,17 +7,20 @@ use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
     ClusterBackupKind, ClusterBackupStatus, Done, ErrorCode, ExportedRecoveryKey, RepositoryCredentials, Role, SCHEMA,
+    SecretValue, TaskCredentials,
 };
 use icefield_cluster::Command;
 use icefield_cluster::access::Caller;
 use icefield_cluster::state::{DisasterRecoveryStep, SecretId};
 use icefield_plan::RepositoryId;
+use icefield_secrets::VaultError;
 use icefield_spec::{BackupTarget, Name, SecretName};
 
 use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name, outcome_to_result};
+use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
+use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the recovery key, once the audit log has the request.
@@ -33,18 +36,23 @@ pub(crate) async fn export_key(
     Ok(Json(ExportedRecoveryKey { schema: SCHEMA, key: key.reveal().as_bytes().to_vec().into() }))
 }
 
-/// Returns the credentials of a repository to a node that has a task on it.
+/// Returns the password of a repository to a node that has a task on it, once the audit log has the request.
 pub(crate) async fn task_credentials(
     State(app): State<Arc<App>>,
     Path((node, repository)): Path<(String, String)>,
-) -> Result<Json<RepositoryCredentials>, ApiError> {
+    sender: Sender,
+) -> Result<Json<TaskCredentials>, ApiError> {
+    let id = repository_id(&repository)?;
     let state = app.state().await?;
-    let record = state
-        .task_repository(&name(&node)?, repository_id(&repository)?)
-        .ok_or_else(|| ApiError::not_found(format!("node {node} has no task for the repository {repository}")))?;
-    credentials(&app, &repository, &record.target, record.target.secret_names(), record.secrets_namespace.as_ref())
-        .await
-        .map(Json)
+    let Some((subject, _)) = state.task_repository(&name(&node)?, id).and_then(|_| state.backups.repository(id)) else {
+        let message = format!("node {node} has no task for the repository {id}");
+        audit_denial(&app, &AuditedDenial::Forbidden(message.clone()), sender.author);
+        return Err(ApiError::not_found(message));
+    };
+    key_to_seal_with(&app).await?;
+    let key = app.vault.recovery_key(&*app.group.state().await).map_err(failure)?;
+    app.audit_credentials(&sender.author, vec![format!("the backup password of {} ({id})", subject.owner)]).await?;
+    Ok(Json(TaskCredentials { schema: SCHEMA, password: key.password(&id.to_string()) }))
 }
 
 /// Returns the credentials of a repository to a user, once the audit log has the request.
@@ -68,7 +76,7 @@ pub(crate) async fn reveal_credentials(
     Ok(Json(credentials))
 }
 
-fn repository_id(text: &str) -> Result<RepositoryId, ApiError> {
+pub(super) fn repository_id(text: &str) -> Result<RepositoryId, ApiError> {
     text.parse::<RepositoryId>().map_err(|error| ApiError::invalid(error.to_string()))
 }
 
@@ -80,8 +88,22 @@ pub(crate) async fn credentials(
     names: Vec<&SecretName>,
     namespace: Option<&Name>,
 ) -> Result<RepositoryCredentials, ApiError> {
-    let key = key_to_seal_with(app).await?;
+    key_to_seal_with(app).await?;
     let state = app.group.state().await;
+    let secrets = target_secrets(app, &state, names, namespace)?;
+    let password = app.vault.recovery_key(&state).map_err(failure)?.password(repository);
+    let repository =
+        icefield_restic::repository_url(target, repository).unwrap_or_else(|| format!("backups/{repository}"));
+    Ok(RepositoryCredentials { schema: SCHEMA, repository, target: target.clone(), password, secrets })
+}
+
+/// Returns the newest values of the secrets of `namespace` with these `names`. Any server can.
+pub(crate) fn target_secrets(
+    app: &App,
+    state: &icefield_cluster::State,
+    names: Vec<&SecretName>,
+    namespace: Option<&Name>,
+) -> Result<BTreeMap<SecretName, SecretValue>, ApiError> {
     let mut secrets = BTreeMap::new();
     for name in names {
         let id = SecretId { namespace: namespace.cloned(), name: name.clone() };
@@ -89,12 +111,10 @@ pub(crate) async fn credentials(
             let message = format!("the target's secret {id} does not exist; create it with `icefield secret set`");
             ApiError::new(ErrorCode::UnknownSecret, message)
         })?;
-        secrets.insert(name.clone(), key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+        let key = app.vault.cluster_key(state).and_then(|key| key.ok_or(VaultError::DecryptionFailed));
+        secrets.insert(name.clone(), key.map_err(failure)?.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
-    let password = app.vault.recovery_key(&state).map_err(failure)?.password(repository);
-    let repository =
-        icefield_restic::repository_url(target, repository).unwrap_or_else(|| format!("backups/{repository}"));
-    Ok(RepositoryCredentials { schema: SCHEMA, repository, target: target.clone(), password, secrets })
+    Ok(secrets)
 }
 
 /// Returns the state of the control plane's backups.

@@ -9,14 +9,13 @@ use icefield_api::{
     Role, SCHEMA, SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, SecretValue,
     ServerKeyRequest,
 };
-use icefield_cluster::access::{Caller, Credentials, NewSecretRead};
-use icefield_cluster::state::{Author, Claims, MissingSecret, Rejection, SecretId, SecretStep, Version};
+use icefield_cluster::access::{Caller, Credentials};
+use icefield_cluster::state::{Author, Claims, MissingSecret, Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::{Identity, SiteCertificate};
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
-    GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretName, SecretVersion, Spec, StackName, Timestamp,
-    is_reserved_secret,
+    GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretName, Spec, StackName, Timestamp, is_reserved_secret,
 };
 use serde::Deserialize;
 
@@ -375,31 +374,12 @@ pub(crate) async fn of_node(
     for (number, (id, version)) in &sealed {
         response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
-    audit_read(&app, &node, sender.author, &sealed).await;
-    Ok(Json(response))
-}
-
-/// Audits the secret versions that a node reads for the first time. The node gets them even if that fails, because its services need them;
-/// its next read is then audited.
-async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
-    /// The maximum number of secrets that are named in one entry.
-    const MAX_NAMED: usize = 20;
-    let reads = || app.secret_reads.lock();
-    let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
-    let Some(NewSecretRead { versions, suppressed }) = news else { return };
-    let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
-    let mut outcome =
-        format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
-    if versions.len() > MAX_NAMED {
-        outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
-    }
-    if suppressed > 0 {
-        outcome += &format!(" ({suppressed} earlier reads by this node suppressed)");
-    }
-    if let Err(error) = app.audit(author.facts(None, outcome)).await {
+    let names = sealed.iter().map(|(number, (id, _))| format!("{id} version {number}")).collect();
+    // The node gets them even if this fails, because its services need them. Its next read is then audited.
+    if let Err(error) = app.audit_credentials(&sender.author, names).await {
         tracing::warn!(%node, ?error, "cannot record a node's secret access in the audit log yet");
-        reads().forget(node);
     }
+    Ok(Json(response))
 }
 
 /// Records the public key of a server.

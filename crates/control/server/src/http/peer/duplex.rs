@@ -1,4 +1,4 @@
-//! Full-duplex requests: replica sessions and heartbeat streams.
+//! Full-duplex requests: replica sessions, heartbeat streams and uploads of backups.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::http::handler::Route;
 use crate::http::headers::FORWARDED_HEADER;
 use crate::http::limits::BODY_IDLE_TIMEOUT;
 
-/// Routes a streaming request to the leader, or handles it locally if the operation is relayed. It is never retried.
+/// Routes a streaming request to the leader, or handles it locally if the operation is local or relayed. It is never retried.
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let is_http1 = request.version() < Version::HTTP_2;
     let mut response = admit_and_respond(app, route, request, requester).await;
@@ -48,9 +48,12 @@ async fn admit_and_respond(app: &Arc<App>, route: &Route, request: Request, requ
         Ok(admitted) => admitted,
         Err(failure) => return failure.into_response(),
     };
-    let response = match operation.is_relayed {
-        true => local_response(app, route, request).await,
-        false => leader_response(app, route, request).await,
+    let response = if operation.is_local {
+        Ok(guard(app, route, request).await)
+    } else if operation.is_relayed {
+        local_response(app, route, request).await
+    } else {
+        leader_response(app, route, request).await
     };
     app.admission.charge_until_sent(admitted, operation.kind, response.unwrap_or_else(IntoResponse::into_response))
 }

@@ -1,13 +1,12 @@
-//! The real restic, through a tunnel and mTLS.
+//! Access to the repositories on a node, through mTLS.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::Method;
-use icefield_client::{Http, HttpOptions, Keyring, KeyringContent};
-use icefield_lab::{SmallDisk, require};
+use icefield_api::SERVER_REPOSITORIES_PATH;
+use icefield_client::{HttpOptions, Keyring, KeyringContent};
+use icefield_lab::SmallDisk;
 use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_plan::{RepositoryAccess, RepositoryId};
 use icefield_runtime::data::DataDir;
@@ -15,17 +14,14 @@ use icefield_runtime::time::unix_time;
 use icefield_spec::Name;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use tokio::process::Command;
 
-use super::repository::{RestPath, StoredRepository};
-use super::server::PATH_PREFIX;
-use super::{NodeTargetServer, Tunnel, TunnelFault};
+use super::{NodeTargetServer, PATH_PREFIX};
 use crate::Security;
 
 /// The node `target`, which grants the nodes `writer` and `reader` access to one repository.
 struct TestTarget {
     disk: SmallDisk,
-    root: TempDir,
+    _root: TempDir,
     authority: CertificateAuthority,
     server: NodeTargetServer,
     url: String,
@@ -46,12 +42,12 @@ impl TestTarget {
             server: NodeTargetServer::new(&DataDir::new(root.path().join("agent"))),
             url: format!("https://{}", listener.local_addr().unwrap()),
             id: RepositoryId::derive(&"db"),
-            root,
+            _root: root,
         };
-        let nodes = [(name("writer"), RepositoryAccess::Write), (name("reader"), RepositoryAccess::Read)];
+        let nodes = [(name("writer"), RepositoryAccess::Append), (name("reader"), RepositoryAccess::Read)];
         target.server.set_grants(&[(target.id, nodes.into())].into());
         let security = Security::Tls(target.keyring("target"));
-        let routes = (Router::new(), target.server.peer_routes());
+        let routes = (target.server.server_routes(), target.server.peer_routes());
         tokio::spawn(crate::api::serve(listener, security, Vec::new(), name("target"), routes));
         target
     }
@@ -64,93 +60,52 @@ impl TestTarget {
         Keyring::new(KeyringContent::new(Bundle::from(&self.authority), Some(credential)))
     }
 
-    async fn tunnel(&self, node: &str) -> Tunnel {
-        Tunnel::open(&Security::Tls(self.keyring(node)), &name("target"), &self.url, self.id).await.unwrap()
-    }
-
-    async fn restic(&self, repository: &str, arguments: &str) {
-        let mut restic = Command::new(require::program("restic"));
-        restic.arg("--no-cache").args(arguments.split(' ')).current_dir(&self.root);
-        let output = restic.env("RESTIC_REPOSITORY", repository).env("RESTIC_PASSWORD", "key").output().await.unwrap();
-        assert!(output.status.success() && output.stderr.is_empty(), "{arguments}: {output:?}");
-    }
-
-    async fn status(&self, node: &str, method: Method, path: &str) -> u16 {
+    async fn status(&self, node: &str, method: Method, path: &str, body: Vec<u8>) -> u16 {
         let http = self.keyring(node).http(HttpOptions::default(), ExpectedPeer::Node(name("target")));
-        let request = http.client().request(method, format!("{}{PATH_PREFIX}{path}", self.url));
-        request.body("content").send().await.unwrap().status().as_u16()
+        http.client().request(method, format!("{}{path}", self.url)).body(body).send().await.unwrap().status().as_u16()
     }
 }
 
-#[tokio::test]
-async fn restic_uses_a_node_and_can_read_its_directory() {
-    let target = TestTarget::start().await;
-    let writer = target.tunnel("writer").await;
-    let content = fs::read("/bin/sh").unwrap();
-    target.restic(writer.url(), "init").await;
-    for content in [&b"old"[..], &content] {
-        fs::write(target.root.path().join("rows"), content).unwrap();
-        target.restic(writer.url(), "backup rows").await;
-    }
-    target.restic(writer.url(), "forget --keep-last 1 --prune").await;
-    target.restic(target.tunnel("reader").await.url(), "restore latest --target restored").await;
-    assert!(fs::read(target.root.path().join("restored/rows")).unwrap() == content);
-    target.restic(&format!("agent/backups/{}", target.id), "check --read-data").await;
-}
+/// The SHA-256 hash of `content`.
+const HASH: &str = "ed7002b439e9ac845f22357d822bac1444730fbdb6016d3ec9432297b9ec9f73";
 
 #[tokio::test]
 async fn a_node_gets_only_the_access_that_it_was_granted() {
     let target = TestTarget::start().await;
-    let root = format!("{}/", target.id);
+    let root = format!("{PATH_PREFIX}{}/", target.id);
     let config = format!("{root}config");
-    let snapshot = format!("{root}snapshots/{}", "ab".repeat(32));
-    let other = format!("{}/config", RepositoryId::derive(&"other"));
+    let snapshot = format!("{root}snapshots/{HASH}");
+    let other = format!("{PATH_PREFIX}{}/config", RepositoryId::derive(&"other"));
+    let as_server = snapshot.replace(PATH_PREFIX, SERVER_REPOSITORIES_PATH);
     for (node, method, path, expected) in [
         ("writer", Method::POST, &snapshot, 404),
         ("reader", Method::POST, &root, 403),
         ("writer", Method::POST, &root, 200),
         ("writer", Method::POST, &config, 200),
-        ("writer", Method::POST, &config, 409),
-        ("writer", Method::DELETE, &config, 405),
-        ("writer", Method::DELETE, &root, 405),
+        ("writer", Method::POST, &config, 403),
         ("writer", Method::POST, &snapshot, 200),
+        ("writer", Method::DELETE, &snapshot, 403),
+        ("writer", Method::DELETE, &as_server, 403),
         ("writer", Method::GET, &other, 403),
         ("reader", Method::POST, &snapshot, 403),
-        ("reader", Method::DELETE, &snapshot, 403),
         ("reader", Method::GET, &snapshot, 200),
         ("unauthorized", Method::GET, &snapshot, 403),
     ] {
-        assert_eq!(target.status(node, method.clone(), path).await, expected, "{node}: {method} {path}");
+        let status = target.status(node, method.clone(), path, "content".into()).await;
+        assert_eq!(status, expected, "{node}: {method} {path}");
     }
-    let tunnel = target.tunnel("writer").await;
-    let without_password = format!("http://{}config", tunnel.url().split_once('@').unwrap().1);
-    let client = Http::new(HttpOptions::default(), None).client();
-    assert_eq!(client.get(without_password).send().await.unwrap().status(), 401);
     target.server.set_grants(&BTreeMap::new());
-    assert_eq!(target.status("writer", Method::GET, &snapshot).await, 403);
+    assert_eq!(target.status("writer", Method::GET, &snapshot, Vec::new()).await, 403);
 }
 
 #[tokio::test]
-async fn an_upload_that_is_too_large_or_truncated_leaves_nothing() {
+async fn pack_files_leave_space_for_deleting_snapshots() {
     let target = TestTarget::start().await;
-    let tunnel = target.tunnel("writer").await;
-    let client = Http::new(HttpOptions::default(), None).client();
-    let post = async |path: &str, length: usize| {
-        let url = format!("{}{path}", tunnel.url().trim_start_matches("rest:"));
-        client.post(url).body(vec![1; length]).send().await.unwrap().status()
+    let post = async |path: &str| {
+        target.status("writer", Method::POST, &format!("{PATH_PREFIX}{}/{path}", target.id), "content".into()).await
     };
-    let [pack, lock] = ["data", "locks"].map(|directory| format!("{directory}/{}", "ab".repeat(32)));
-    assert_eq!(post("", 0).await, 200);
-    target.disk.occupy(28 << 20);
-    assert_eq!(post(&pack, 16 << 20).await, 507);
-    assert_eq!(tunnel.fault(), Some(TunnelFault::Full));
+    assert_eq!(post("").await, 200);
     target.disk.occupy(40 << 20);
-    assert_eq!(post(&lock, 100).await, 200, "snapshots can still be deleted");
-
-    target.disk.empty();
-    let backups = target.root.path().join("agent/backups");
-    let stored = StoredRepository { root: backups.join(target.id.to_string()), uploads: backups.join(".uploads") };
-    assert!(stored.store(&RestPath::parse(&pack).unwrap(), &mut &b"half"[..], 8).is_err());
-    assert!(stored.list("data").unwrap().is_empty());
-    assert_eq!(fs::read_dir(stored.uploads).unwrap().count(), 0);
+    assert_eq!(post(&format!("data/{HASH}")).await, 507);
+    assert_eq!(post(&format!("locks/{HASH}")).await, 200);
 }

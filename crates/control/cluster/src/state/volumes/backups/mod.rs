@@ -5,6 +5,7 @@
 //! - A repository's record outlives its volume, service and node. A new target gets a new repository, and the former ones stay readable.
 //!   `pruning` limits the records of deleted volumes.
 //! - The repository knows its snapshots. The list here is a cache, so a restore reads it again.
+//! - A node can only append to a repository, and only while it has a task on it. `retention` decides what the leader deletes.
 //! - A restore writes new volumes, and replaces the previous ones only when all are complete and their users have stopped.
 //!
 //! `policies` follows the spec, `steps` and `restores` execute commands, and `sources` decides which snapshot a volume gets.
@@ -13,6 +14,7 @@ mod policies;
 mod pruning;
 mod record;
 mod restores;
+mod retention;
 mod sources;
 mod steps;
 
@@ -23,7 +25,7 @@ use icefield_api::{BackupKind, RestoreStatus, StateVersion, VolumeOwner};
 use icefield_plan::{
     BackupAction, BackupTask, BackupTaskId, NodeConfig, RepositoryAccess, RepositoryId, RepositoryLocation, VolumeId,
 };
-use icefield_spec::{BackupTarget, Name, Timestamp};
+use icefield_spec::{BackupTarget, Name, Retention, Timestamp};
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,7 @@ pub(crate) use self::record::{ActivePolicy, BackupRecord, target_node};
 pub use self::record::{BackupSubject, RepositoryRecord};
 pub(crate) use self::restores::Restore;
 pub use self::restores::{RestorePlan, VolumeToRestore};
+pub use self::retention::RetentionTask;
 pub use self::steps::{BackupStep, BackupUpdate};
 use crate::{State, changed_keys};
 
@@ -72,6 +75,10 @@ pub struct TaskRecord {
     /// The volume that is read or written.
     pub(crate) volume: BackupSubject,
     pub(crate) action: BackupAction,
+    /// The retention that follows a backup; `None` to keep all snapshots.
+    pub(crate) keep: Option<Retention>,
+    /// True once the node has saved its snapshot and lost its access. The leader then applies the retention.
+    pub(crate) is_saved: bool,
     /// The key of the restore that the task is part of.
     pub(crate) restore: Option<VolumeOwner>,
 }
@@ -90,6 +97,13 @@ impl TaskRecord {
     /// Returns true if the task locks its repository.
     pub(crate) const fn is_exclusive(&self) -> bool {
         matches!(self.action, BackupAction::Backup { .. } | BackupAction::Verify)
+    }
+
+    const fn access(&self) -> RepositoryAccess {
+        match self.action {
+            BackupAction::Backup { .. } => RepositoryAccess::Append,
+            BackupAction::Verify | BackupAction::List | BackupAction::Restore { .. } => RepositoryAccess::Read,
+        }
     }
 
     /// Returns true if the task restores the volume `id`.
@@ -113,6 +127,16 @@ impl BackupTable {
     /// Returns a repository, and the volume that it belongs to.
     pub fn repository(&self, id: RepositoryId) -> Option<(&BackupSubject, &RepositoryRecord)> {
         self.records.iter().find_map(|(subject, record)| Some((subject, record.repository(id)?)))
+    }
+
+    /// Returns true if the task `id` is running.
+    pub fn has_task(&self, id: BackupTaskId) -> bool {
+        self.tasks.contains_key(&id)
+    }
+
+    /// Iterates over the tasks that nodes run.
+    pub(crate) fn node_tasks(&self) -> impl Iterator<Item = (&BackupTaskId, &TaskRecord)> {
+        self.tasks.iter().filter(|(_, task)| !task.is_saved)
     }
 
     /// Returns the records whose owners [overlap](VolumeOwner::overlaps) with `owner`.
@@ -145,10 +169,19 @@ impl BackupTable {
 }
 
 impl State {
-    /// Returns a repository if `node` has a task for it, and so may get its credentials.
-    pub fn task_repository(&self, node: &Name, id: RepositoryId) -> Option<&RepositoryRecord> {
-        let task = self.backups.tasks.values().find(|task| task.node == *node && task.repository == id)?;
-        self.backups.records.get(&task.subject)?.repository(id)
+    /// Returns a repository if `node` has a task for it, with the task that gives it the most access.
+    pub fn task_repository(
+        &self,
+        node: &Name,
+        id: RepositoryId,
+    ) -> Option<(BackupTaskId, RepositoryAccess, &RepositoryRecord)> {
+        let tasks = self.backups.node_tasks().filter(|(_, task)| task.node == *node && task.repository == id);
+        let (task_id, task) = tasks.max_by_key(|(_, task)| task.access())?;
+        Some((*task_id, task.access(), self.repository_of(task)?))
+    }
+
+    fn repository_of(&self, task: &TaskRecord) -> Option<&RepositoryRecord> {
+        self.backups.records.get(&task.subject)?.repository(task.repository)
     }
 
     /// Returns true if `node` has joined, is declared, and is not lost.
@@ -158,11 +191,10 @@ impl State {
 
     /// Adds a node's tasks to its config, and grants for the tasks whose repositories it stores.
     pub(super) fn fill_backups(&self, config: &mut NodeConfig) {
-        for (id, task) in &self.backups.tasks {
+        for (id, task) in self.backups.node_tasks() {
             let holder = target_node(&task.target);
             if holder == Some(&config.node) {
-                let is_backup = task.kind() == Some(BackupKind::Backup);
-                let needed = if is_backup { RepositoryAccess::Write } else { RepositoryAccess::Read };
+                let needed = task.access();
                 let grants = config.backups.grants.entry(task.repository).or_default();
                 let access = grants.entry(task.node.clone()).or_insert(needed);
                 *access = needed.max(*access);
@@ -175,7 +207,7 @@ impl State {
                     let url = self.agent_url(node).map(|url| url.to_string()).unwrap_or_default();
                     RepositoryLocation::Node { node: node.clone(), url }
                 }
-                None => RepositoryLocation::External(task.target.clone()),
+                None => RepositoryLocation::External,
             };
             let planned = BackupTask {
                 repository: task.repository,

@@ -94,6 +94,8 @@ pub struct RepositoryRecord {
     pub dump: Option<Dump>,
     /// The snapshots when the repository was last read, newest first.
     pub snapshots: Vec<BackupSnapshot>,
+    /// The snapshots that the cluster has asked for and not deleted, newest first, each with the time at which its task started.
+    pub confirmed: Vec<BackupSnapshot>,
 }
 
 impl RepositoryRecord {
@@ -109,6 +111,7 @@ impl RepositoryRecord {
             superseded: false,
             dump: None,
             snapshots: Vec::new(),
+            confirmed: Vec::new(),
         }
     }
 
@@ -183,7 +186,9 @@ impl BackupRecord {
         };
         let doublings = self.failures.get(&kind).map_or(0, |count| count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS));
         let cause = self.outcomes.get(&kind).and_then(|outcome| outcome.failure.as_ref()).map(|failure| failure.cause);
-        if self.failure(kind).is_none() && cause != Some(BackupCause::Locked) {
+        // A node that makes the retention fail must not get further snapshots for it, which would push out the earlier ones.
+        let has_failed = self.failure(kind).is_some_and(|(_, failure)| failure.cause != BackupCause::Retention);
+        if !has_failed && cause != Some(BackupCause::Locked) {
             return scheduled;
         }
         let retry = last.map(|at| at + Millis::new(MINUTE << doublings));

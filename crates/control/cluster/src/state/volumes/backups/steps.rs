@@ -6,7 +6,7 @@ use icefield_api::{
     BackupCause, BackupFailure, BackupKind, BackupOutcome, BackupRequest, BackupSnapshot, RestorePhase, StateVersion,
     VolumeOwner,
 };
-use icefield_plan::{BackupAction, BackupTaskId};
+use icefield_plan::{BackupAction, BackupTaskId, SnapshotId};
 use icefield_spec::{DumpFormat, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,8 @@ pub enum BackupStep {
     Cancel(VolumeOwner),
     /// Begins a restore.
     Restore(Box<RestorePlan>),
+    /// Finishes a backup after its retention, with the confirmed snapshots that no longer exist if that has succeeded.
+    FinishRetention(BackupTaskId, Result<Vec<SnapshotId>, BackupFailure>),
     /// Records the leader's decisions.
     Advance {
         /// The version of the state that they are based on.
@@ -58,7 +60,7 @@ impl BackupStep {
         match self {
             Self::Request(BackupRequest { owner, .. }) | Self::Cancel(owner) => vec![owner],
             Self::Restore(plan) => plan.nodes.keys().chain(plan.volumes.iter().map(|one| &one.source.owner)).collect(),
-            Self::Advance { .. } => Vec::new(),
+            Self::FinishRetention(..) | Self::Advance { .. } => Vec::new(),
         }
     }
 
@@ -72,7 +74,7 @@ impl BackupStep {
                 let from = plan.request.from.as_ref().unwrap_or(owner);
                 Some(format!("volumes of {owner}, restored from the backups of {from}"))
             }
-            Self::Advance { .. } => None,
+            Self::FinishRetention(..) | Self::Advance { .. } => None,
         }
     }
 }
@@ -89,6 +91,7 @@ impl State {
             BackupStep::Request(request) => self.request_backup_tasks(request)?,
             BackupStep::Cancel(owner) => self.cancel_backups(at, owner)?,
             BackupStep::Restore(plan) => self.begin_restore(at, *plan)?,
+            BackupStep::FinishRetention(id, deleted) => self.finish_retention(at, id, deleted),
             BackupStep::Advance { seen, updates } => {
                 let basis = self.basis.max(self.backups.version);
                 if seen < basis {
@@ -211,6 +214,10 @@ impl State {
     ) {
         let Some(task) = self.backups.tasks.remove(&id) else { return };
         self.update_repository(&task, &result);
+        if result.is_ok() && self.has_expired_snapshots(&task) {
+            self.backups.tasks.insert(id, TaskRecord { is_saved: true, ..task });
+            return;
+        }
         match task.kind() {
             Some(kind) => self.record_backup_outcome(at, &task.subject, kind, result.err()),
             None => self.finish_restore_task(at, &task, result.err()),
@@ -231,7 +238,13 @@ impl State {
                 repository.initialized = true;
                 repository.missing = false;
                 repository.damaged &= task.action != BackupAction::Verify;
+                repository.confirm(task, snapshots);
                 repository.snapshots.clone_from(snapshots);
+                // The list is cut short, possibly because a node has flooded the repository to hide the real snapshots.
+                if snapshots.len() >= BackupSnapshot::MAX {
+                    let is_hidden = |one: &&BackupSnapshot| snapshots.iter().all(|listed| listed.id != one.id);
+                    repository.snapshots.extend(repository.confirmed.iter().filter(is_hidden).cloned());
+                }
                 repository.snapshots.sort_by_key(|snapshot| Reverse(snapshot.time));
             }
             Err(failure) => {
@@ -242,7 +255,7 @@ impl State {
         }
     }
 
-    fn record_backup_outcome(
+    pub(super) fn record_backup_outcome(
         &mut self,
         at: Timestamp,
         subject: &BackupSubject,
@@ -260,10 +273,11 @@ impl State {
         } else {
             record.failures.remove(&kind);
             record.unresolved.remove(&kind);
-            if kind == BackupKind::Backup {
-                record.succeeded = Some(at);
-                record.earlier_deadline = None;
-            }
+        }
+        if kind == BackupKind::Backup && failure.as_ref().is_none_or(|failure| failure.cause == BackupCause::Retention)
+        {
+            record.succeeded = Some(at);
+            record.earlier_deadline = None;
         }
         let cause = |failure: &Option<BackupFailure>| failure.as_ref().map(|failure| failure.cause);
         let before = record.outcomes.insert(kind, BackupOutcome { at, failure: failure.clone() });

@@ -1,0 +1,164 @@
+//! Deletes the expired snapshots of volumes. Only the leader does, because nodes can only append.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use icefield_api::{BackupCause, BackupFailure, SERVER_REPOSITORIES_PATH};
+use icefield_cluster::Command;
+use icefield_cluster::state::{BackupStep, RetentionTask};
+use icefield_plan::{BackupTaskId, SnapshotId};
+use icefield_raft::{DirectoryDisk, Disk as _, Leader};
+use icefield_restic::rest::{Access, RestRequest, StoreError, Tunnel};
+use icefield_restic::{Repository, ResticErrorKind};
+use icefield_spec::BackupTarget;
+use tokio::time::sleep;
+
+use super::leader::DISK_RESERVE_BYTES;
+use super::{Scratch, remove};
+use crate::http::App;
+
+/// The interval between two looks at the tasks, and at the free disk space.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of repositories that are pruned at once. Each team gets one, because a tenant controls how long its own takes.
+const MAX_RUNNING: usize = 4;
+
+/// Applies the retention whenever this server is the leader, until cancelled. `data` is the server's directory.
+#[tracing::instrument(name = "retention", skip_all)]
+pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
+    // restic runs in another working directory.
+    let scratch = Scratch::clear(std::path::absolute(&data).unwrap_or(data).join("retention.tmp"));
+    let mut teams = BTreeMap::new();
+    let mut running = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Some(id) = running.next() => {
+                teams.remove(&id);
+            }
+            () = sleep(POLL_INTERVAL) => {}
+        }
+        let state = app.group.state().await;
+        app.backup_targets.close_unused(&state);
+        for task in state.retention_tasks().into_iter().filter(|_| is_leader(&app)) {
+            if teams.len() < MAX_RUNNING
+                && !teams.contains_key(&task.id)
+                && teams.values().all(|team| *team != task.team)
+            {
+                teams.insert(task.id, task.team.clone());
+                running.push(complete(&app, task, &scratch.0));
+            }
+        }
+    }
+}
+
+fn is_leader(app: &App) -> bool {
+    matches!(*app.group.leader().borrow(), Leader::Me(_))
+}
+
+/// Runs a task, and records its result. If this server is no longer the leader by then, the next one repeats it.
+async fn complete(app: &Arc<App>, task: RetentionTask, scratch: &Path) -> BackupTaskId {
+    let id = task.id;
+    let repository = task.repository.id;
+    let scratch = scratch.join(id.to_string());
+    let deleted = prune(app, Arc::new(task), &scratch).await;
+    // restic's cache can have many files. If this fails, the next start deletes them.
+    let _ = icefield_raft::blocking(move || remove(&scratch)).await;
+    if let Err(error) = &deleted {
+        tracing::warn!(%repository, %error, "cannot delete expired snapshots");
+    }
+    let step = BackupStep::FinishRetention(id, deleted);
+    while is_leader(app)
+        && app.group.propose(Command::Backup { at: app.clock.now(), step: step.clone() }).await.is_err()
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+    id
+}
+
+/// Returns the confirmed snapshots that the repository no longer has afterwards.
+async fn prune(app: &Arc<App>, task: Arc<RetentionTask>, scratch: &Path) -> Result<Vec<SnapshotId>, BackupFailure> {
+    let key = app.vault.recovery_key(&*app.group.state().await);
+    let key = key.map_err(|error| BackupFailure::new(BackupCause::WrongKey, error.to_string()))?;
+    let tunnel = open_tunnel(app, &task).await?;
+    let repository = Repository::new(tunnel.location(), key.password(&task.repository.id.to_string()), scratch);
+    let delete = async {
+        let existing: BTreeSet<String> =
+            repository.snapshots().await?.into_iter().map(|snapshot| snapshot.id).collect();
+        let obsolete = task.obsolete(|id| existing.contains(id.as_str()));
+        let expired = Vec::from_iter(obsolete.iter().map(SnapshotId::as_str).filter(|id| existing.contains(*id)));
+        if !expired.is_empty() {
+            match repository.delete_snapshots(&expired).await {
+                Err(error) if error.kind == ResticErrorKind::Locked => {
+                    tracing::warn!(%error, "retention is postponed until the next backup");
+                    return Ok(Vec::new());
+                }
+                deleted => deleted?,
+            }
+        }
+        Ok(obsolete)
+    };
+    let result = tokio::select! {
+        result = delete => result.map_err(|failure| tunnel.explain(failure)),
+        failure = until_interrupted(app, task.id, scratch) => Err(failure),
+    };
+    // The lock of a killed restic would block backups for 30 minutes.
+    if result.is_err()
+        && let Err(error) = repository.remove_stale_locks().await
+    {
+        tracing::warn!(%error, "cannot remove the repository's lock");
+    }
+    result
+}
+
+async fn open_tunnel(app: &Arc<App>, task: &Arc<RetentionTask>) -> Result<Tunnel, BackupFailure> {
+    let app = Arc::clone(app);
+    let task = Arc::clone(task);
+    let agent = match &task.repository.target {
+        BackupTarget::Node { node: Some(node) } => {
+            let url = app.group.state().await.agent_url(node);
+            let url =
+                url.ok_or_else(|| BackupFailure::new(BackupCause::Unreachable, format!("node {node} has no URL")))?;
+            Some((app.agent(node), format!("{url}{SERVER_REPOSITORIES_PATH}{}/", task.repository.id)))
+        }
+        _ => None,
+    };
+    Tunnel::open(Access::Full, move |request| serve(Arc::clone(&app), Arc::clone(&task), agent.clone(), request)).await
+}
+
+/// Serves a request of this server's restic. `agent` is the client and the URL for a repository on a node.
+async fn serve(
+    app: Arc<App>,
+    task: Arc<RetentionTask>,
+    agent: Option<(reqwest::Client, String)>,
+    request: RestRequest,
+) -> Response {
+    // A former leader may not know that it is one. It must not delete what a later backup uses.
+    if request.needed_access() > Access::Read && !app.state().await.is_ok_and(|state| state.awaits_retention(task.id)) {
+        return StoreError::interrupted("this server is no longer the leader, or the task was cancelled")
+            .into_response();
+    }
+    let response = match agent {
+        Some((client, url)) => request.forward(&client, &url).await.map_err(StoreError::unreachable),
+        None => {
+            let response = app.backup_targets.respond(&app, task.id, &task.repository, Access::Full, request).await;
+            response.map_err(StoreError::denied)
+        }
+    };
+    response.unwrap_or_else(|error| error.into_response())
+}
+
+/// Waits until restic must stop. Its cache is on the disk of the Raft log, and others choose how large it gets.
+async fn until_interrupted(app: &App, task: BackupTaskId, scratch: &Path) -> BackupFailure {
+    let disk = DirectoryDisk::open(scratch.to_owned());
+    while is_leader(app) && app.group.state().await.awaits_retention(task) {
+        if disk.as_ref().is_ok_and(|disk| disk.free().is_ok_and(|free| free < DISK_RESERVE_BYTES)) {
+            return BackupFailure::new(BackupCause::DiskFull, "the leader's disk has no space for restic's cache");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    BackupFailure::new(BackupCause::Interrupted, "the leader has changed, or the task was cancelled")
+}

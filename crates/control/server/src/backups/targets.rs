@@ -1,0 +1,132 @@
+//! This server's connections to the targets of volumes' backups. Only servers have their credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use icefield_cache::public_config;
+use icefield_cluster::State;
+use icefield_cluster::state::RepositoryRecord;
+use icefield_plan::BackupTaskId;
+use icefield_restic::rest::{Access, AddressFilter, Refusal, RestRequest, Store, StoreError, TargetOptions, respond};
+use icefield_spec::{BackupTarget, CLOUD_METADATA_NETWORKS, is_public};
+use parking_lot::Mutex;
+use reqwest::Url;
+use tokio::sync::OnceCell;
+
+use crate::http::App;
+use crate::http::handlers::recovery::target_secrets;
+
+/// The open repository of each task. A new task connects again, with the newest secrets.
+#[derive(Default)]
+pub(crate) struct Targets(Mutex<BTreeMap<BackupTaskId, Arc<OnceCell<Arc<Store>>>>>);
+
+impl Targets {
+    /// Serves a request for the repository of a task.
+    pub(crate) async fn respond(
+        &self,
+        app: &App,
+        task: BackupTaskId,
+        repository: &RepositoryRecord,
+        access: Access,
+        request: RestRequest,
+    ) -> Result<Response, Refusal> {
+        let cell = Arc::clone(self.0.lock().entry(task).or_default());
+        let store = match cell.get_or_try_init(async || open(app, repository).await.map(Arc::new)).await {
+            Ok(store) => Arc::clone(store),
+            Err(error) => return Ok(error.into_response()),
+        };
+        let response = respond(store, access, request).await?;
+        // The connection may be broken, so restic's retry gets a new one.
+        if response.status() == StatusCode::BAD_GATEWAY {
+            self.0.lock().retain(|_, current| !Arc::ptr_eq(current, &cell));
+        }
+        Ok(response)
+    }
+
+    /// Closes the connections of the tasks that have ended.
+    pub(super) fn close_unused(&self, state: &State) {
+        self.0.lock().retain(|task, _| state.backups.has_task(*task));
+    }
+}
+
+async fn open(app: &App, repository: &RepositoryRecord) -> Result<Store, StoreError> {
+    let RepositoryRecord { id, target, secrets_namespace, .. } = repository;
+    let state = app.group.state().await;
+    let secrets = target_secrets(app, &state, target.secret_names(), secrets_namespace.as_ref());
+    let secrets = secrets.map_err(|error| StoreError::denied(error.message()))?;
+    let mut options = TargetOptions::default();
+    if matches!(target, BackupTarget::S3 { url, .. } if url.starts_with("https:")) {
+        let path = &app.extras.authorities;
+        let failed = |error: String| StoreError::denied(format!("cannot load the CAs in {}: {error}", path.display()));
+        let authorities = tokio::fs::read_to_string(path).await.map_err(|error| failed(error.to_string()))?;
+        options.tls = Some(public_config(&authorities).map_err(|error| failed(error.to_string()))?);
+    }
+    if secrets_namespace.is_some() && !is_used_by_operator(&state, target) {
+        options.filter = Some(tenant_filter(app, &state));
+    }
+    Store::open(target, *id, &secrets, options).await
+}
+
+/// Returns true if the cluster, or a volume outside the namespaces, declares a target on the same host and port.
+fn is_used_by_operator(state: &State, target: &BackupTarget) -> bool {
+    let endpoint = |target: &BackupTarget| match target {
+        BackupTarget::S3 { url, .. } => Url::parse(url).ok().map(|url| url.origin().ascii_serialization()),
+        BackupTarget::Sftp { host, port, .. } => Some(format!("{host} {port}")),
+        BackupTarget::Node { .. } | BackupTarget::Directory { .. } => None,
+    };
+    let Some((spec, wanted)) = state.spec.as_ref().zip(endpoint(target)) else { return false };
+    let of_fleet = spec.volume_backups().filter(|(service, ..)| service.namespace().is_none());
+    let declared = of_fleet.filter_map(|(.., policy)| policy.target.as_ref()).chain(spec.cluster_backup_target());
+    declared.filter_map(endpoint).any(|known| known == wanted)
+}
+
+/// Admits only addresses that a tenant could reach from the internet. Firewalls trust a server more than they trust a tenant.
+fn tenant_filter(app: &App, state: &State) -> AddressFilter {
+    let servers = app.group.member_infos().into_iter().filter_map(|info| {
+        Url::parse(&info.member.api).ok()?.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok()
+    });
+    let nodes = state.nodes.values().filter_map(|node| node.address.parse().ok());
+    let machines: BTreeSet<IpAddr> = servers.chain(nodes).collect();
+    let range = state.spec.as_ref().and_then(|spec| spec.network).map(|network| network.range);
+    Arc::new(move |address| {
+        let is_replica = matches!(address, IpAddr::V4(v4) if range.is_some_and(|range| range.contains(&v4)));
+        is_on_internet(address) && !is_replica && !machines.contains(&address) && !is_own(address)
+    })
+}
+
+fn is_on_internet(address: IpAddr) -> bool {
+    let is_unicast = match address {
+        IpAddr::V4(v4) => (1..224).contains(&v4.octets()[0]),
+        // This leaves out the prefixes that embed an IPv4 address, except that of 6to4.
+        IpAddr::V6(v6) => (0x2000..0x4000).contains(&v6.segments()[0]) && v6.segments()[0] != 0x2002,
+    };
+    is_unicast && is_public(address) && !CLOUD_METADATA_NETWORKS.contains(&address.to_string().as_str())
+}
+
+/// Returns true if `address` is one of this machine's: packets to it would also come from it. None are sent.
+fn is_own(address: IpAddr) -> bool {
+    let any = if address.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((address, 9)).and(socket.local_addr()));
+    source.is_ok_and(|source| source.ip() == address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_reaches_only_the_internet() {
+        for address in ["52.216.0.1", "2a01:4f8::1"] {
+            assert!(is_on_internet(address.parse().unwrap()), "{address}");
+        }
+        let private = "0.0.0.0 127.0.0.1 10.0.0.1 169.254.169.254 168.63.129.16 100.100.100.200 224.0.0.1 :: ::1 fd00:ec2::254 \
+            64:ff9b::a00:1 2002:a00:1::";
+        for address in private.split_whitespace() {
+            assert!(!is_on_internet(address.parse().unwrap()), "{address}");
+        }
+        assert!(is_own(Ipv4Addr::LOCALHOST.into()));
+    }
+}
