@@ -155,7 +155,7 @@ fn teams_are_isolated_from_each_other() {
 
 #[test]
 fn a_namespace_stays_with_the_team_that_used_it_first() {
-    let mut cluster = cluster("");
+    let mut cluster = cluster("namespace('blog', host_processes = True)\n");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (operator, _) = user(&cluster, "olga", &["--role", "admin"], port);
     let (tenant, token) = user(&cluster, "tom", &["--role", "deployer", "--namespace", "blog"], port);

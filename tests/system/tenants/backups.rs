@@ -17,14 +17,13 @@ mod platforms {
         let s3 = S3Server::start_in(fleet.hosts.namespace(Fleet::SERVER), Hosts::address(Fleet::SERVER));
         for (name, value) in [("id", S3Server::ACCESS_KEY), ("key", S3Server::SECRET_KEY)] {
             fleet.cluster.environment.write("value", value);
-            fleet.cluster.environment.ok(["secret", "set", name, "--file", "value"]);
             for team in ["shop", "bank"] {
                 fleet.ok(team, &["secret", "set", name, "--namespace", team, "--file", "value"]);
             }
         }
         let volumes = volumes(&s3.bucket_url());
-        // Tenants may use a private address only if the operator does.
-        fleet.declare(&format!(r#"program("operator", replicas = 0, {volumes})"#));
+        let egress = format!("egress = ['{}']", Hosts::address(Fleet::SERVER));
+        fleet.declare(&format!(r#"trusted("shop", {egress}); trusted("bank", {egress})"#));
         (fleet, s3, volumes)
     }
 
@@ -106,7 +105,7 @@ mod platforms {
         }
         for host in [&Fleet::node().to_string(), "localhost", "169.254.169.254"] {
             fleet.apply("shop", &format!(r#"program("db", {})"#, volumes(&format!("http://{host}:8200/admin"))));
-            assert_fails(&fleet, "backup create shop/db", "has no public address");
+            assert_fails(&fleet, "backup create shop/db", "the egress policy denies");
         }
     }
 }

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -46,7 +46,7 @@ enum Backend {
 }
 
 /// A function that returns true for the addresses that may be contacted.
-pub type AddressFilter = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+pub type AddressFilter = Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>;
 
 /// The settings for connections to a target.
 #[derive(Clone, Default)]
@@ -193,10 +193,12 @@ impl TargetOptions {
     pub(super) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, StoreError> {
         let found = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await;
         let mut addresses = Vec::from_iter(found.map_err(|error| StoreError::unreachable(format!("{host}: {error}")))?);
-        addresses.retain(|address| self.filter.as_ref().is_none_or(|allows| allows(address.ip().to_canonical())));
+        addresses.retain(|address| {
+            self.filter.as_ref().is_none_or(|allows| allows(SocketAddr::new(address.ip().to_canonical(), port)))
+        });
         if addresses.is_empty() {
             let detail = format!(
-                "{host} has no public address outside the cluster; a namespace can use it only if the operator's own backups do"
+                "the egress policy denies {host}:{port}; an operator can add its address to namespace(egress = […])"
             );
             return Err(StoreError::Permanent(BackupFailure::new(BackupCause::Other, detail)));
         }

@@ -185,7 +185,7 @@ mod platforms {
     async fn assert_target(target: &BackupTarget, secrets: &BTreeMap<SecretName, SecretValue>) {
         let open = async |id, filter| Store::open(target, id, secrets, TargetOptions { tls: None, filter }).await;
         let Err(refused) = open(id(), Some(Arc::new(|_| false))).await else { panic!("the filter is ignored") };
-        assert!(refused.to_string().contains("no public address"), "{refused}");
+        assert!(refused.to_string().contains("the egress policy denies"), "{refused}");
         assert_append_only(open(RepositoryId::derive(&"attacked"), Some(Arc::new(|_| true))).await.unwrap()).await;
         let direct = Location::of(target, &id().to_string(), secrets).unwrap();
         assert_round_trip(open(id(), None).await.unwrap(), direct).await;

@@ -11,7 +11,7 @@ use icefield_cluster::State;
 use icefield_cluster::state::RepositoryRecord;
 use icefield_plan::BackupTaskId;
 use icefield_restic::rest::{Access, AddressFilter, Refusal, RestRequest, Store, StoreError, TargetOptions, respond};
-use icefield_spec::{BackupTarget, CLOUD_METADATA_NETWORKS, is_public};
+use icefield_spec::{BackupTarget, Name};
 use parking_lot::Mutex;
 use reqwest::Url;
 use tokio::sync::OnceCell;
@@ -64,8 +64,10 @@ async fn open(app: &App, repository: &RepositoryRecord) -> Result<Store, StoreEr
         let authorities = tokio::fs::read_to_string(path).await.map_err(|error| failed(error.to_string()))?;
         options.tls = Some(public_config(&authorities).map_err(|error| failed(error.to_string()))?);
     }
-    if secrets_namespace.is_some() && !is_used_by_operator(&state, target) {
-        options.filter = Some(tenant_filter(app, &state));
+    if let Some(namespace) = secrets_namespace
+        && !is_used_by_operator(&state, target)
+    {
+        options.filter = Some(tenant_filter(app, &state, namespace));
     }
     Store::open(target, *id, &secrets, options).await
 }
@@ -83,27 +85,22 @@ fn is_used_by_operator(state: &State, target: &BackupTarget) -> bool {
     declared.filter_map(endpoint).any(|known| known == wanted)
 }
 
-/// Admits only addresses that a tenant could reach from the internet. Firewalls trust a server more than they trust a tenant.
-fn tenant_filter(app: &App, state: &State) -> AddressFilter {
+/// Admits only what the egress policy of `namespace` allows. Firewalls trust a server more than they trust a tenant.
+fn tenant_filter(app: &App, state: &State, namespace: &Name) -> AddressFilter {
     let servers = app.group.member_infos().into_iter().filter_map(|info| {
         Url::parse(&info.member.api).ok()?.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok()
     });
     let nodes = state.nodes.values().filter_map(|node| node.address.parse().ok());
     let machines: BTreeSet<IpAddr> = servers.chain(nodes).collect();
-    let range = state.spec.as_ref().and_then(|spec| spec.network).map(|network| network.range);
-    Arc::new(move |address| {
-        let is_replica = matches!(address, IpAddr::V4(v4) if range.is_some_and(|range| range.contains(&v4)));
-        is_on_internet(address) && !is_replica && !machines.contains(&address) && !is_own(address)
+    let spec = state.spec.as_deref();
+    let range = spec.and_then(|spec| spec.network).unwrap_or_default().range;
+    let egress =
+        spec.map(|spec| spec.egress_of(namespace.as_str(), state.team_of(namespace.as_str()))).unwrap_or_default();
+    Arc::new(move |destination| {
+        let address = destination.ip();
+        let is_replica = matches!(address, IpAddr::V4(v4) if range.contains(&v4));
+        !is_replica && egress.allows(destination, machines.contains(&address) || is_own(address))
     })
-}
-
-fn is_on_internet(address: IpAddr) -> bool {
-    let is_unicast = match address {
-        IpAddr::V4(v4) => (1..224).contains(&v4.octets()[0]),
-        // This leaves out the prefixes that embed an IPv4 address, except that of 6to4.
-        IpAddr::V6(v6) => (0x2000..0x4000).contains(&v6.segments()[0]) && v6.segments()[0] != 0x2002,
-    };
-    is_unicast && is_public(address) && !CLOUD_METADATA_NETWORKS.contains(&address.to_string().as_str())
 }
 
 /// Returns true if `address` is one of this machine's: packets to it would also come from it. None are sent.
@@ -111,22 +108,4 @@ fn is_own(address: IpAddr) -> bool {
     let any = if address.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let source = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((address, 9)).and(socket.local_addr()));
     source.is_ok_and(|source| source.ip() == address)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_tenant_reaches_only_the_internet() {
-        for address in ["52.216.0.1", "2a01:4f8::1"] {
-            assert!(is_on_internet(address.parse().unwrap()), "{address}");
-        }
-        let private = "0.0.0.0 127.0.0.1 10.0.0.1 169.254.169.254 168.63.129.16 100.100.100.200 224.0.0.1 :: ::1 fd00:ec2::254 \
-            64:ff9b::a00:1 2002:a00:1::";
-        for address in private.split_whitespace() {
-            assert!(!is_on_internet(address.parse().unwrap()), "{address}");
-        }
-        assert!(is_own(Ipv4Addr::LOCALHOST.into()));
-    }
 }

@@ -23,9 +23,9 @@ impl Pipeline<'_> {
             return Ok(BuildAccess::Operator);
         }
         let spec = session.wait(applied_spec(client))?;
-        let quota =
-            stack.and_then(|stack| spec.namespaces.get(&stack.namespace().ok()?).or(spec.namespaces.get(stack.team())));
-        let egress = quota.map(|quota| quota.egress.clone()).unwrap_or_default();
+        let egress =
+            stack.and_then(|stack| Some(spec.egress_of(stack.namespace().ok()?.as_str(), stack.team().as_str())));
+        let egress = egress.unwrap_or_default();
 
         let own = Netlink::open().and_then(|netlink| netlink.ipv4_addresses());
         let own = own.map_err(|error| CommandError::caused_by("cannot list the server's addresses", &error))?;

@@ -12,20 +12,6 @@ use crate::DatapathConfig;
 /// The set that remembers the denied connections of sandboxes, by source, destination and port.
 pub(crate) const DENIED_SET: &str = "egress_denied";
 
-/// The IPv4 networks that are not the internet: the special-purpose ones of RFC 6890 that a LAN or a cloud may use, and multicast.
-const PRIVATE_NETWORKS: [&str; 10] = [
-    "0.0.0.0/8",
-    "10.0.0.0/8",
-    "100.64.0.0/10",
-    "127.0.0.0/8",
-    "169.254.0.0/16",
-    "172.16.0.0/12",
-    "192.0.0.0/24",
-    "192.168.0.0/16",
-    "198.18.0.0/15",
-    "224.0.0.0/3",
-];
-
 /// The addresses of a cluster's machines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeAddresses {
@@ -132,7 +118,7 @@ pub(super) fn add_chains(table: &mut Table, senders: &[(String, &Egress)], nodes
     rules.extend([
         "fib daddr type local goto egress_to_nodes".to_owned(),
         to_networks,
-        with_set(PRIVATE_NETWORKS, |networks| format!("ip daddr {networks} goto egress_denied")),
+        with_set(Egress::PRIVATE_NETWORKS, |networks| format!("ip daddr {networks} goto egress_denied")),
         with_set(CLOUD_METADATA_NETWORKS, |networks| format!("ip daddr {networks} goto egress_denied")),
         "ip6 daddr != 2000::/3 goto egress_denied".to_owned(),
         to_internet,

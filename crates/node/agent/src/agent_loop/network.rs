@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use icefield_datapath::{HostUsers, RunningSandbox};
 use icefield_plan::{NodeConfig, NodeLink, PlannedReplica, ReplicaId};
-use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
+use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS};
 use icefield_runtime::driver::Drivers;
 use icefield_runtime::network::Attachment;
 use icefield_spec::{ClusterNetwork, Run, ServiceName};
@@ -75,7 +75,7 @@ impl AgentLoop {
         if node_config.network.is_none() || self.network.link.user_mode {
             return;
         }
-        let reserved = vec![TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::HOST_ID_RANGE];
+        let reserved = vec![SERVICE_UIDS, ContainerIds::HOST_ID_RANGE];
         let mut users = HostUsers { reserved, ..HostUsers::default() };
         for id in node_config.replicas.keys() {
             let Some(planned) = node_config.unit(id) else { continue };

@@ -1,13 +1,13 @@
 //! Blocks services from the cloud metadata service (IMDS), which holds the machine's credentials and its join token.
 
 use icefield_datapath::{REPLICA_INTERFACE_PREFIX, TABLE};
-use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS, TENANT_REQUESTS_UID};
+use icefield_runtime::accounts::{ContainerIds, SERVICE_UIDS};
 use icefield_spec::CLOUD_METADATA_NETWORKS;
 
 /// Returns the section of the node's ruleset.
 pub(crate) fn metadata_rules() -> String {
     let networks = CLOUD_METADATA_NETWORKS.join(", ");
-    let users = [TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::HOST_ID_RANGE];
+    let users = [SERVICE_UIDS, ContainerIds::HOST_ID_RANGE];
     let users = users.map(|range| format!("{}-{}", range.start(), range.end())).join(", ");
     // Google and Azure serve DNS at the same address. The IPv6 addresses are those of AWS, Google and OpenStack.
     format!(

@@ -19,9 +19,6 @@ use crate::data::DataDir;
 use crate::data::access::inaccessible_ancestor;
 use crate::{Account, StartError};
 
-/// The user that owns the sockets of requests which the agent makes for a tenant.
-pub const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
-
 /// The policy for choosing the Unix user of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ServiceUsers {

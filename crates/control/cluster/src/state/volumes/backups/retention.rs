@@ -57,11 +57,10 @@ impl State {
         let mut tasks = Vec::from_iter(self.backups.tasks.iter().filter(|(_, task)| task.is_saved));
         tasks.sort_by_key(|(_, task)| task.since);
         let describe = |(id, task): (&BackupTaskId, &TaskRecord)| {
-            let team = |namespace| Some(self.spec.as_ref()?.team_of(namespace).to_owned());
             Some(RetentionTask {
                 id: *id,
                 repository: self.repository_of(task)?.clone(),
-                team: task.subject.owner.service.namespace().and_then(team),
+                team: task.subject.owner.service.namespace().map(|namespace| self.team_of(namespace).to_owned()),
                 keep: task.keep?,
             })
         };
