@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use icefield_spec::{CLOUD_METADATA_NETWORKS, Egress, EgressDestination};
 use ipnet::Ipv4Net;
 
-use super::{Table, with_set};
+use super::{REJECT, Table, with_set};
 use crate::DatapathConfig;
 
 /// The set that remembers the denied connections of sandboxes, by source, destination and port.
@@ -69,8 +69,6 @@ pub fn build_rules(access: &BuildAccess, resolver: Ipv4Addr) -> String {
     table.chain("filter_output", [rules, verdict]);
     table.script()
 }
-
-const REJECT: &str = "meta l4proto tcp reject with tcp reset\nreject";
 
 /// Adds the chain that rejects a packet, and records it in [`DENIED_SET`] if it comes from `subnet`.
 pub(super) fn add_denial(table: &mut Table, subnet: Ipv4Net) {

@@ -62,6 +62,9 @@ fn with_map(map: &BTreeMap<impl Display, String>, rule: impl FnOnce(String) -> S
     with_set(map.iter().map(|(key, value)| format!("{key} : {value}")), rule)
 }
 
+/// The rules that refuse a packet, so that its sender does not wait.
+const REJECT: &str = "meta l4proto tcp reject with tcp reset\nreject";
+
 /// The selector for the keys that [`port_keys`] returns.
 const PORT: &str = "meta l4proto . th dport";
 

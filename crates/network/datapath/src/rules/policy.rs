@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use icefield_plan::{NetworkReplica, NetworkService};
 use icefield_spec::{Egress, Mesh, Name, ServiceName};
 
-use super::{NodeAddresses, PORT, Table, egress, port_keys, with_map, with_set};
+use super::{NodeAddresses, PORT, REJECT, Table, egress, port_keys, with_map, with_set};
 use crate::{DatapathConfig, REPLICA_INTERFACE_PREFIX, TUNNEL_INTERFACE};
 
 /// Only replies pass unchecked, so a revoked rule also ends the connections that it had allowed.
@@ -37,16 +37,19 @@ pub(super) fn add_chains(table: &mut Table, config: &DatapathConfig) {
     let range = network.settings.range;
     let subnet = network.node.subnet.trunc();
     // Another node may know of a replica before this one does. The sender then retransmits.
+    let nodes = NodeAddresses::of(config);
+    let of_nodes = |family: &str, is_ipv4: bool| {
+        let addresses = nodes.all.iter().filter(|address| address.is_ipv4() == is_ipv4);
+        with_set(addresses, |addresses| format!("{family} saddr {addresses} fib saddr type != local drop"))
+    };
     table.chain(
         "deny",
-        [format!(
-            "ip saddr {range} ip saddr != {subnet} drop
-        ip saddr != {range} fib saddr type != local drop
-        meta nfproto ipv6 fib saddr type != local drop
-        ct state invalid drop
-        meta l4proto tcp reject with tcp reset
-        reject"
-        )],
+        [
+            format!("ip saddr {range} ip saddr != {subnet} drop"),
+            of_nodes("ip", true),
+            of_nodes("ip6", false),
+            format!("ct state invalid drop\n{REJECT}"),
+        ],
     );
 
     let destinations = add_service_chains(table, config);
@@ -68,7 +71,7 @@ pub(super) fn add_chains(table: &mut Table, config: &DatapathConfig) {
         }
     }
     table.chain("authorize", rules);
-    add_egress_chains(table, config);
+    add_egress_chains(table, config, &nodes);
     add_hooks(table, config, &destinations);
 }
 
@@ -79,7 +82,7 @@ fn confined_sandboxes(config: &DatapathConfig) -> BTreeMap<Ipv4Addr, &str> {
     placed.chain(running).filter_map(|(ip, service)| Some((ip, service.namespace()?))).collect()
 }
 
-fn add_egress_chains(table: &mut Table, config: &DatapathConfig) {
+fn add_egress_chains(table: &mut Table, config: &DatapathConfig, nodes: &NodeAddresses) {
     let default = Egress::default();
     let policy = |namespace: &str| config.network.egress.get(namespace).unwrap_or(&default);
     let mut by_policy: BTreeMap<&Egress, (Vec<Ipv4Addr>, Vec<u32>)> = BTreeMap::new();
@@ -96,7 +99,7 @@ fn add_egress_chains(table: &mut Table, config: &DatapathConfig) {
     }
     senders.retain(|(sender, _)| !sender.is_empty());
     egress::add_denial(table, config.network.node.subnet.trunc());
-    egress::add_chains(table, &senders, &NodeAddresses::of(config));
+    egress::add_chains(table, &senders, nodes);
 }
 
 fn add_hooks(table: &mut Table, config: &DatapathConfig, destinations: &Destinations) {
