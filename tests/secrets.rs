@@ -157,7 +157,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         let expected = match operation.id {
             // This cluster has no backup target.
             "cluster-backups" => 404,
-            "task-credentials" => 403,
+            "task-credentials" | "backup-file" => 403,
             _ => 200,
         };
         assert!(

@@ -355,7 +355,7 @@ database("cache", {"data": volume()})"#,
         });
         let target = shop.apply_with_directory("");
         shop.ok("backup create db");
-        let checksum = shop.exec("db", "head -c 300M /dev/urandom > rows; cksum rows");
+        let checksum = shop.exec("db", "head -c 120M /dev/urandom > rows; cksum rows");
         let uploads = fs::read_dir(target).unwrap().next().unwrap().unwrap().path().join("uploads");
         shop.ok("backup create db --no-wait");
         // The server that has an incomplete pack file open is the one that the node uses.

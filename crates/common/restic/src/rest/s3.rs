@@ -183,6 +183,7 @@ async fn send(request: RequestBuilder, is_upload: bool) -> Result<reqwest::Respo
             "the bucket does not exist; create it",
         )),
         StatusCode::NOT_FOUND => StoreError::NotFound,
+        StatusCode::RANGE_NOT_SATISFIABLE => StoreError::truncated(),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => StoreError::denied(detail),
         StatusCode::INTERNAL_SERVER_ERROR if is_upload => StoreError::maybe_full(detail),
         StatusCode::MOVED_PERMANENTLY | StatusCode::BAD_REQUEST => {

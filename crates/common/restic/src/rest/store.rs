@@ -87,6 +87,11 @@ impl StoreError {
         Self::Permanent(BackupFailure::new(BackupCause::AccessDenied, detail.to_string()))
     }
 
+    /// Returns the error for a range that begins beyond the end of a file.
+    pub(super) fn truncated() -> Self {
+        Self::Permanent(BackupFailure::new(BackupCause::Damaged, "a file is too short"))
+    }
+
     /// Returns the error for a failed write to a target that has no specific error for a lack of space.
     pub(super) fn maybe_full(detail: impl std::fmt::Display) -> Self {
         let detail = format!("it rejects writes, possibly for another reason: {detail}");
@@ -282,7 +287,7 @@ impl Listing {
 /// Responds with the requested range of a file of `size` bytes. `content` returns the bytes of a range.
 pub(super) fn download(size: u64, range: Option<&HeaderValue>, content: impl FnOnce(Range<u64>) -> Body) -> Response {
     let Some(Range { start, end }) = range.map_or(Some(0..size), |range| parse_range(range, size)) else {
-        return StatusCode::RANGE_NOT_SATISFIABLE.into_response();
+        return StoreError::truncated().into_response();
     };
     let sent = range.map(|_| [(CONTENT_RANGE, format!("bytes {start}-{}/{size}", end - 1))]);
     let status = if range.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };

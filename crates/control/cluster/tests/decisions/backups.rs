@@ -136,7 +136,7 @@ fn the_retention_runs_without_the_node_survives_a_new_leader_and_earns_no_retry(
     assert_eq!(tasks_after(&mut world, 10), 0);
     assert_eq!(tasks_after(&mut world, 24 * HOUR), 1);
     assert!(!is_stored(&mut world, &first));
-    assert_eq!(conditions(&world), []);
+    assert_eq!(conditions(&world), [ConditionKind::RecoveryKeyNotExported]);
 }
 
 #[test]

@@ -1,13 +1,11 @@
 //! Deletes the expired snapshots of volumes. Only the leader does, because nodes can only append.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use icefield_api::{BackupCause, BackupFailure, SERVER_REPOSITORIES_PATH};
 use icefield_cluster::Command;
 use icefield_cluster::state::{BackupStep, RetentionTask};
@@ -16,7 +14,9 @@ use icefield_raft::{DirectoryDisk, Disk as _, Leader};
 use icefield_restic::rest::{Access, RestRequest, StoreError, Tunnel};
 use icefield_restic::{Repository, ResticErrorKind};
 use icefield_spec::BackupTarget;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tracing::Instrument as _;
 
 use super::leader::DISK_RESERVE_BYTES;
 use super::{Scratch, remove};
@@ -32,24 +32,20 @@ const MAX_RUNNING: usize = 4;
 pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
     // restic runs in another working directory.
     let scratch = Scratch::clear(std::path::absolute(&data).unwrap_or(data).join("retention.tmp"));
-    let mut teams = BTreeMap::new();
-    let mut running = FuturesUnordered::new();
+    let mut running: Vec<(Option<String>, JoinSet<()>)> = Vec::new();
     loop {
-        tokio::select! {
-            Some(id) = running.next() => {
-                teams.remove(&id);
-            }
-            () = sleep(POLL_INTERVAL) => {}
-        }
+        sleep(POLL_INTERVAL).await;
+        running.retain_mut(|(_, work)| work.try_join_next().is_none());
         let state = app.group.state().await;
         app.backup_targets.close_unused(&state);
         for task in state.retention_tasks().into_iter().filter(|_| is_leader(&app)) {
-            if teams.len() < MAX_RUNNING
-                && !teams.contains_key(&task.id)
-                && teams.values().all(|team| *team != task.team)
-            {
-                teams.insert(task.id, task.team.clone());
-                running.push(complete(&app, task, &scratch.0));
+            if running.len() < MAX_RUNNING && running.iter().all(|(team, _)| *team != task.team) {
+                let team = task.team.clone();
+                // A set aborts its task when it is dropped.
+                let mut work = JoinSet::new();
+                let scratch = scratch.0.join(task.id.to_string());
+                work.spawn(complete(Arc::clone(&app), task, scratch).in_current_span());
+                running.push((team, work));
             }
         }
     }
@@ -60,23 +56,21 @@ fn is_leader(app: &App) -> bool {
 }
 
 /// Runs a task, and records its result. If this server is no longer the leader by then, the next one repeats it.
-async fn complete(app: &Arc<App>, task: RetentionTask, scratch: &Path) -> BackupTaskId {
+async fn complete(app: Arc<App>, task: RetentionTask, scratch: PathBuf) {
     let id = task.id;
     let repository = task.repository.id;
-    let scratch = scratch.join(id.to_string());
-    let deleted = prune(app, Arc::new(task), &scratch).await;
+    let deleted = prune(&app, Arc::new(task), &scratch).await;
     // restic's cache can have many files. If this fails, the next start deletes them.
     let _ = icefield_raft::blocking(move || remove(&scratch)).await;
     if let Err(error) = &deleted {
         tracing::warn!(%repository, %error, "cannot delete expired snapshots");
     }
     let step = BackupStep::FinishRetention(id, deleted);
-    while is_leader(app)
+    while is_leader(&app)
         && app.group.propose(Command::Backup { at: app.clock.now(), step: step.clone() }).await.is_err()
     {
         sleep(POLL_INTERVAL).await;
     }
-    id
 }
 
 /// Returns the confirmed snapshots that the repository no longer has afterwards.
