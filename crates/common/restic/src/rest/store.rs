@@ -37,9 +37,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const UPLOADS: &str = "uploads";
 
 /// The files of one repository, which need not exist.
-pub struct Store(Backend);
+pub struct Store(Storage);
 
-enum Backend {
+enum Storage {
     Directory(DirectoryStore),
     S3(S3Store),
     Sftp(SftpStore),
@@ -118,9 +118,9 @@ impl IntoResponse for StoreError {
 macro_rules! delegate {
     ($store:expr, $($call:tt)+) => {
         match &$store.0 {
-            Backend::Directory(store) => store.$($call)+.await,
-            Backend::S3(store) => store.$($call)+.await,
-            Backend::Sftp(store) => store.$($call)+.await,
+            Storage::Directory(store) => store.$($call)+.await,
+            Storage::S3(store) => store.$($call)+.await,
+            Storage::Sftp(store) => store.$($call)+.await,
         }
     };
 }
@@ -128,7 +128,7 @@ macro_rules! delegate {
 impl Store {
     /// Returns the store of the repository `id` in the directory `parent`, which is never created.
     pub fn in_directory(parent: &Path, id: RepositoryId) -> Self {
-        Self(Backend::Directory(DirectoryStore { parent: parent.to_owned(), name: id.to_string() }))
+        Self(Storage::Directory(DirectoryStore { parent: parent.to_owned(), name: id.to_string() }))
     }
 
     /// Connects to the repository `id` in a target. `secrets` has the values of the secrets that the target names.
@@ -149,13 +149,13 @@ impl Store {
                 (BackupTarget::S3 { url, .. }, Login::S3 { access_key, secret_key, region }) => {
                     let [key, secret] = [&access_key, &secret_key].map(|value| value.text().unwrap_or_default());
                     let credentials = rusty_s3::Credentials::new(key, secret);
-                    Backend::S3(S3Store::open(&format!("{url}/{id}"), credentials, region, &options).await?)
+                    Storage::S3(S3Store::open(&format!("{url}/{id}"), credentials, region, &options).await?)
                 }
                 (BackupTarget::Sftp { path, .. }, Login::Sftp(login)) => {
-                    Backend::Sftp(SftpStore::open(&login, format!("{path}/{id}"), &options).await?)
+                    Storage::Sftp(SftpStore::open(&login, format!("{path}/{id}"), &options).await?)
                 }
                 (BackupTarget::Directory { path }, _) => {
-                    Backend::Directory(DirectoryStore::open(PathBuf::from(path), id.to_string()).await?)
+                    Storage::Directory(DirectoryStore::open(PathBuf::from(path), id.to_string()).await?)
                 }
                 _ => return Err(StoreError::unreachable("only its agent can open a repository on a node")),
             };

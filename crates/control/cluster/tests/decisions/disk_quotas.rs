@@ -15,7 +15,7 @@ use crate::world::World;
 /// Returns a cluster in which the teams `shop` and `shop-eu` may each have 10 GiB.
 fn world() -> World {
     let mut fleet = spec(3, &[]);
-    let mut quota = Quota::default();
+    let mut quota = Quota { host_processes: true, ..Quota::default() };
     quota.resources.insert("disk".into(), Amount::Bytes(Bytes::new(10 << 30)));
     fleet.namespaces.extend(["shop", "shop-eu"].map(|team| (name(team), quota.clone())));
     World::settled(&fleet)

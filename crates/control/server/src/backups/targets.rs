@@ -86,7 +86,7 @@ fn is_used_by_operator(state: &State, target: &BackupTarget) -> bool {
 }
 
 /// Admits only what the egress policy of `namespace` allows. Firewalls trust a server more than they trust a tenant.
-fn tenant_filter(app: &App, state: &State, namespace: &Name) -> AddressFilter {
+fn tenant_filter(app: &App, state: &Arc<State>, namespace: &Name) -> AddressFilter {
     let servers = app.group.member_infos().into_iter().filter_map(|info| {
         Url::parse(&info.member.api).ok()?.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok()
     });
@@ -96,10 +96,17 @@ fn tenant_filter(app: &App, state: &State, namespace: &Name) -> AddressFilter {
     let range = spec.and_then(|spec| spec.network).unwrap_or_default().range;
     let egress =
         spec.map(|spec| spec.egress_of(namespace.as_str(), state.team_of(namespace.as_str()))).unwrap_or_default();
+    let state = Arc::clone(state);
     Arc::new(move |destination| {
         let address = destination.ip();
         let is_replica = matches!(address, IpAddr::V4(v4) if range.contains(&v4));
-        !is_replica && egress.allows(destination, machines.contains(&address) || is_own(address))
+        let is_node = machines.contains(&address) || is_own(address);
+        // A node's rules do not restrict a server, so a grant for its daemons would also open the processes of other teams.
+        let is_replica_port = || {
+            let mut placed = state.nodes.keys().flat_map(|node| state.placed.on_node(node.as_str()));
+            placed.any(|(_, assignment)| assignment.ports.values().any(|port| *port == destination.port()))
+        };
+        !is_replica && egress.allows(destination, is_node) && !(is_node && is_replica_port())
     })
 }
 

@@ -8,6 +8,7 @@ use icefield_command::CommandError;
 use icefield_command::client::{NO_WAIT, applied_spec};
 use icefield_datapath::{BuildAccess, Netlink, NodeAddresses};
 use icefield_spec::{Run, StackName};
+use reqwest::Url;
 
 use super::Pipeline;
 use crate::Network;
@@ -39,7 +40,12 @@ impl Pipeline<'_> {
             .values()
             .filter(|service| matches!(service.unit.run, Run::Gateway {}) && service.namespace.is_none());
         let ports = gateways.flat_map(|gateway| gateway.unit.ports.values()).filter_map(|port| port.number());
-        let public_ports = ports.flat_map(|port| all.iter().map(move |address| (*address, port))).collect();
+        let mut public_ports: BTreeSet<_> =
+            ports.flat_map(|port| all.iter().map(move |address| (*address, port))).collect();
+        // The operator has chosen the mirror for all builds. If it cannot be resolved, the pull says so.
+        let mirror = self.build_settings.build.registry_mirror.as_deref().and_then(|url| Url::parse(url).ok());
+        let mirror = mirror.and_then(|url| url.socket_addrs(|| None).ok()).unwrap_or_default();
+        public_ports.extend(mirror.iter().map(|address| (address.ip(), address.port())));
         Ok(BuildAccess::Team {
             egress,
             range: spec.network.unwrap_or_default().range,

@@ -36,7 +36,7 @@ impl NodeAddresses {
 pub enum BuildAccess {
     /// All others, for the build of an operator.
     Operator,
-    /// Those outside the cluster network that a team's policy allows.
+    /// Those outside the cluster network that a team's policy allows. Of the nodes, it reaches only the public ports.
     Team {
         /// The team's policy.
         egress: Egress,
@@ -54,7 +54,16 @@ pub fn build_rules(access: &BuildAccess, resolver: Ipv4Addr) -> String {
     let verdict = match access {
         BuildAccess::Operator => String::new(),
         BuildAccess::Team { egress, range, nodes } => {
-            add_chains(&mut table, &[(String::new(), egress)], nodes);
+            // A node takes the packets of a build for those of the machine, so it cannot tell its daemons from other teams' processes.
+            let mut egress = egress.clone();
+            egress.0.retain(|rule| match rule.destination {
+                EgressDestination::Internet => true,
+                EgressDestination::Nodes => false,
+                EgressDestination::Network(network) => {
+                    network.prefix_len() < 32 || !nodes.all.contains(&network.addr().into())
+                }
+            });
+            add_chains(&mut table, &[(String::new(), &egress)], nodes);
             format!("ip daddr {range} goto egress_denied\ngoto egress")
         }
     };

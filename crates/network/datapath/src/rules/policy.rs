@@ -72,6 +72,7 @@ pub(super) fn add_chains(table: &mut Table, config: &DatapathConfig) {
     }
     table.chain("authorize", rules);
     add_egress_chains(table, config, &nodes);
+    add_anti_spoofing(table, config);
     add_hooks(table, config, &destinations);
 }
 
@@ -102,10 +103,9 @@ fn add_egress_chains(table: &mut Table, config: &DatapathConfig, nodes: &NodeAdd
     egress::add_chains(table, &senders, nodes);
 }
 
-fn add_hooks(table: &mut Table, config: &DatapathConfig, destinations: &Destinations) {
+fn add_anti_spoofing(table: &mut Table, config: &DatapathConfig) {
     let network = &config.network;
     let range = network.settings.range;
-    let gateway = network.node.subnet.addr();
     let subnet = network.node.subnet.trunc();
     let reassigned: Vec<Ipv4Addr> = network
         .local_replicas()
@@ -137,7 +137,13 @@ fn add_hooks(table: &mut Table, config: &DatapathConfig, destinations: &Destinat
             with_set(reassigned, |addresses| format!("ip saddr {addresses} drop")),
         ],
     );
+}
 
+fn add_hooks(table: &mut Table, config: &DatapathConfig, destinations: &Destinations) {
+    let network = &config.network;
+    let range = network.settings.range;
+    let gateway = network.node.subnet.addr();
+    let subnet = network.node.subnet.trunc();
     table.chain("confined", ["jump authorize\ngoto egress".to_owned()]);
     let confine =
         with_set(confined_sandboxes(config).keys(), |addresses| format!("ip saddr {addresses} goto confined"));

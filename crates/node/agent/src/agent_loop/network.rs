@@ -16,7 +16,7 @@ use super::AgentLoop;
 use super::server_link::set;
 use crate::host::sshd_ports;
 use crate::network::{LocalWorkloads, NetworkStatus, NodeDatapath};
-use crate::replica::used_addresses;
+use crate::replica::{listening_addresses, used_addresses};
 
 /// The main loop's handle to the network reconciler.
 pub(super) struct NetworkHandle {
@@ -26,8 +26,23 @@ pub(super) struct NetworkHandle {
     pub(super) status: NetworkStatus,
     /// The UIDs of the replicas in the node config.
     planned_users: HostUsers,
-    /// The ports of host processes in the node config that other processes had bound when it arrived, and those of sshd.
-    occupied: BTreeSet<u16>,
+    /// The ports of host processes in the node config that other processes had bound when it arrived.
+    occupied: OccupiedPorts,
+}
+
+/// Ports that are bound on the machine. Those of sshd count even while it is down.
+#[derive(Default)]
+struct OccupiedPorts {
+    tcp: BTreeSet<u16>,
+    /// Those of either protocol.
+    any: BTreeSet<u16>,
+}
+
+impl OccupiedPorts {
+    fn among(ports: &BTreeSet<u16>) -> Self {
+        let tcp = listening_addresses().map(|address| address.port()).chain(sshd_ports("/etc/ssh".as_ref()));
+        Self { tcp: ports & &tcp.collect(), any: ports & &used_addresses().map(|address| address.port()).collect() }
+    }
 }
 
 impl NetworkHandle {
@@ -38,7 +53,7 @@ impl NetworkHandle {
             local: watch::Sender::new(None),
             status: NetworkStatus::default(),
             planned_users: HostUsers::default(),
-            occupied: BTreeSet::new(),
+            occupied: OccupiedPorts::default(),
         }
     }
 
@@ -94,13 +109,18 @@ impl AgentLoop {
         self.network.planned_users = users;
 
         let host_processes = node_config.replicas.values().filter(|replica| replica.ip.is_none());
-        let mut ports: BTreeSet<u16> = host_processes.flat_map(|replica| replica.ports.values().copied()).collect();
-        self.runs.ports().for_each(|port| _ = ports.remove(&port));
-        if !ports.is_empty() {
-            let used = used_addresses().map(|address| address.port()).chain(sshd_ports("/etc/ssh".as_ref()));
-            ports = used.filter(|port| ports.contains(port)).collect();
-        }
-        self.network.occupied = ports;
+        let declared: BTreeSet<u16> = host_processes.flat_map(|replica| replica.ports.values().copied()).collect();
+        self.network.occupied =
+            if declared.is_empty() { OccupiedPorts::default() } else { OccupiedPorts::among(&declared) };
+        self.network.occupied = self.occupied_ports();
+    }
+
+    /// Returns the occupied ports without those of running replicas. One that has only the UDP port does not explain a TCP listener.
+    fn occupied_ports(&self) -> OccupiedPorts {
+        let running = self.runs.iter().filter(|(_, run)| run.process.is_some());
+        let own_tcp = running.flat_map(|(_, run)| run.spec.tcp_ports()).map(|(_, number)| number).collect();
+        let OccupiedPorts { tcp, any } = &self.network.occupied;
+        OccupiedPorts { tcp: tcp - &own_tcp, any: any - &self.runs.ports().collect() }
     }
 
     /// Sends the reconciler the current users and ports.
@@ -130,7 +150,8 @@ impl AgentLoop {
                 add_user(&mut users, &id.service, account.uid);
             }
         }
-        let occupied = &self.network.occupied - &self.runs.ports().collect();
+        let OccupiedPorts { tcp, any } = self.occupied_ports();
+        let occupied = &tcp | &any;
         let mesh = Arc::clone(&self.mesh.published.borrow());
         let cluster = node_config.cluster.clone();
         set(&self.network.local, Some(LocalWorkloads { cluster, users, running, occupied, mesh }));

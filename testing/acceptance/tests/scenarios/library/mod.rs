@@ -236,7 +236,7 @@ db = postgres("db", replicas = 3, image = image, settings = small, require = {"r
 
     #[test]
     fn a_team_pushes_postgres_and_restores_it_into_a_branch() {
-        const FLEET: &str = "node('main')\nnamespace('shop', replicas = 4, memory = '2GiB')\n";
+        const FLEET: &str = "node('main')\nnamespace('shop', replicas = 4, memory = '2GiB', host_processes = True)\n";
         let cluster = LibraryCluster::install(&[], &["postgres"]);
         let s3 = cluster.main.serve_s3();
         let shell = cluster.operator();

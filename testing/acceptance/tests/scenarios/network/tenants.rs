@@ -23,7 +23,7 @@ image = dockerfile(".")
 service("app", cpu = "10m", require = {"node": "one"}, update = rolling(healthy_for = "100ms", deadline = "4m"),
     run = container(image, probe("replica", "exec sleep 9999"), init = True, init_steps = [task("first", container(image, probe("init")))]),
     health = command(probe("check"), timeout = "60s"),
-    volumes = {"data": volume(backup = backup(target = node_target(), verify = False, dump = dump(probe("dump"))))})
+    volumes = {"data": volume(backup = backup(verify = False, dump = dump(probe("dump"), restore = ["cat"])))})
 job("once", run = container(image, probe("job")), cpu = "10m", require = {"node": "two"})
 "#;
 
@@ -93,7 +93,7 @@ RUN mkdir -p /tmp; sh /probe.sh build
         one.try_run(&format!("cd shop; {commit}; git push {git} main 2>&1"))
     }
 
-    /// Asserts that all places reach `expected`, and nothing else.
+    /// Asserts that all places reach `expected`, and nothing else. No grant opens the nodes to builds.
     fn check_places(cluster: &Cluster, targets: &Targets, expected: &[&str]) {
         let expected = BTreeSet::from_iter(expected.iter().copied());
         let one = cluster.shell("one");
@@ -105,7 +105,8 @@ RUN mkdir -p /tmp; sh /probe.sh build
         // A new script makes a new image, and so runs everything again.
         write("probe.sh", &format!("# {expected:?}\n{}", probe_script(targets)));
         write("icefield.star", STACK);
-        check(&push(&one, &git).unwrap(), "build");
+        let of_builds = &expected - &["local-daemon", "remote-daemon"].into();
+        assert_eq!(reached(&push(&one, &git).unwrap(), "build").unwrap(), of_builds);
         as_team("backup create shop/app").unwrap();
         let files = as_team("exec shop/app -- cat /tmp/replica /tmp/check /tmp/dump").unwrap();
         ["replica", "check", "dump"].into_iter().for_each(|place| check(&files, place));
@@ -117,7 +118,11 @@ RUN mkdir -p /tmp; sh /probe.sh build
             write(".gitmodules", &format!("[submodule \"m\"]\npath = m\nurl = http://{address}/m\n"));
             one.run(&format!("cd shop; mkdir m; git update-index --add --cacheinfo 160000,{},m", "1".repeat(40)));
             let refusal = push(&one, &git).unwrap_err();
-            assert_eq!(!refusal.contains("Failed to connect"), expected.contains(name), "fetch from {name}: {refusal}");
+            assert_eq!(
+                !refusal.contains("Failed to connect"),
+                of_builds.contains(name),
+                "fetch from {name}: {refusal}"
+            );
             one.run("cd shop; git reset --quiet --hard HEAD~; rm -rf m");
         }
 

@@ -14,7 +14,7 @@ const OPERATOR: &[&str] = &[];
 const BLOG: &[&str] = &["blog"];
 
 /// A cluster whose fleet declares the team `blog`.
-struct Cluster {
+struct Teams {
     sample: Sample,
     key: ClusterKey,
 }
@@ -37,7 +37,7 @@ fn declare(stack: &str, services: &[&str]) -> Command {
     Command::Declare { at: time(5), stack, spec: Arc::new(part), expect: None }
 }
 
-impl Cluster {
+impl Teams {
     fn new() -> Self {
         let mut sample = Sample::with(&["n1"], &fleet(BLOG));
         let key = ClusterKey::generate().unwrap();
@@ -95,8 +95,8 @@ fn remove_secret(id: &str) -> Command {
 
 #[test]
 fn an_operators_namespace_does_not_fall_to_the_team_whose_name_is_its_prefix() {
-    let cluster = &mut Cluster::new();
-    let assert_foreign = |cluster: &mut Cluster| {
+    let cluster = &mut Teams::new();
+    let assert_foreign = |cluster: &mut Teams| {
         assert!(!cluster.blog_can_read("blog-admin"));
         cluster.refused(BLOG, declare("blog@admin", &["db"]), "belongs to another team");
         cluster.refused(BLOG, cluster.set_secret("blog-admin/key", Some("blog")), "belongs to another team");
@@ -120,7 +120,7 @@ fn an_operators_namespace_does_not_fall_to_the_team_whose_name_is_its_prefix() {
 
 #[test]
 fn an_operator_gives_nothing_to_a_squatter_without_naming_its_team() {
-    let cluster = &mut Cluster::new();
+    let cluster = &mut Teams::new();
     cluster.done(BLOG, declare("blog@admin", &["db"]));
     let step = RepositoryStep::Move { branch: "main".parse().unwrap(), to: None };
     let change = RepositoryChange { ticket: 1, step };
@@ -146,7 +146,7 @@ fn an_operator_gives_nothing_to_a_squatter_without_naming_its_team() {
 
 #[test]
 fn a_deleted_branch_keeps_its_team_while_it_has_volumes_or_backups() {
-    let cluster = &mut Cluster::new();
+    let cluster = &mut Teams::new();
     for branch in ["blog@volume", "blog@backup", "blog@empty"] {
         cluster.done(BLOG, declare(branch, &["db"]));
     }
@@ -170,7 +170,7 @@ fn a_deleted_branch_keeps_its_team_while_it_has_volumes_or_backups() {
 
 #[test]
 fn only_an_operator_gives_a_team_to_volumes_that_the_state_did_not_know() {
-    let cluster = &mut Cluster::new();
+    let cluster = &mut Teams::new();
     cluster.add_volume("blog-admin/db/0", OrphanReason::Unrecorded);
     assert!(!cluster.blog_can_read("blog-admin"));
     cluster.refused(BLOG, declare("blog@admin", &["db"]), "volumes of an unknown team");
@@ -180,7 +180,7 @@ fn only_an_operator_gives_a_team_to_volumes_that_the_state_did_not_know() {
 
 #[test]
 fn a_team_claims_only_names_that_are_left_for_its_branches() {
-    let cluster = &mut Cluster::new();
+    let cluster = &mut Teams::new();
     cluster.done(BLOG, cluster.set_secret("blog-eu-old/key", Some("blog")));
     cluster.sample.apply(&fleet(&["blog", "blog-eu"]));
     assert!(cluster.blog_can_read("blog-eu-old"), "a new team takes nothing over");
@@ -200,7 +200,7 @@ fn a_team_claims_only_names_that_are_left_for_its_branches() {
 
 #[test]
 fn a_node_config_names_the_team_until_the_last_replica_is_gone() {
-    let cluster = &mut Cluster::new();
+    let cluster = &mut Teams::new();
     for (stack, replica) in [("blog", "blog/db/0"), ("blog@qa", "blog-qa/db/0")] {
         cluster.done(BLOG, declare(stack, &["db"]));
         cluster.sample.place(replica, "n1");

@@ -67,11 +67,14 @@ pub(crate) async fn certificate(
     };
     let certificate = signer.issue_for_service(&request, (&spec.cluster, &service), app.clock.now());
     let certificate = certificate.map_err(invalid_csr)?;
-    // The node gets it even if this fails, because its service needs it. The next renewal is then audited.
-    if let Err(error) = app.audit_credentials(&sender.author, vec![format!("the mesh certificate of {service}")]).await
-    {
-        tracing::warn!(%node, ?error, "cannot record a mesh certificate in the audit log yet");
-    }
+    // A replica waits for its certificate, and must not also wait for the log. If this fails, the next renewal is audited.
+    tokio::spawn(async move {
+        if let Err(error) =
+            app.audit_credentials(&sender.author, vec![format!("the mesh certificate of {service}")]).await
+        {
+            tracing::warn!(%node, ?error, "cannot record a mesh certificate in the audit log yet");
+        }
+    });
     Ok(Json(ServiceCertificate { schema: SCHEMA, certificate, bundle }))
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct EndpointArgs {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum BuildNetwork {
-    /// What the team's egress policy allows; for operators, all but loopback addresses and a cloud's metadata service
+    /// The destinations of the team's egress policy; for operators, all but loopback addresses and a cloud's metadata service
     Outside,
     /// The host's network, unrestricted
     Host,
