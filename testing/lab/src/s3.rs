@@ -86,6 +86,8 @@ impl S3Server {
         let mut weed = self.command("unshare");
         weed.args(["--mount", "sh", "-ec", r#"mount --bind . /tmp; cd /tmp; exec weed "$@""#, "sh"]);
         weed.args(["server", "-s3", "-dir=.", "-master.peers=none", "-volume.max=100", "-s3.port.iceberg=0"]);
+        // By default it takes no writes below 1 % of free space, which is gigabytes on a large disk.
+        weed.arg("-volume.minFreeSpace=0");
         weed.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", &format!("-ip={}", self.address)]);
         let components = [("master", self.master), ("volume", self.volume), ("filer", self.filer), ("s3", self.s3)];
         for (name, ComponentPorts { http, grpc }) in components {
