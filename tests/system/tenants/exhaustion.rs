@@ -62,7 +62,9 @@ fn a_replica_that_overfills_its_volume_is_reported_and_stopped_before_the_disk_i
     let status: Value = serde_json::from_str(&fleet.until_status_has("shop", "volume-size-exceeded")).unwrap();
     assert!(all_healthy(&status), "it harms nobody yet: {status:#}");
 
-    fleet.exec("shop", "db", "fallocate -l 128MiB $VOLUME_DATA/b");
+    fleet.exec("shop", "db", "touch $VOLUME_DATA/b");
+    let data = format!("/proc/{}/root{}", fleet.cluster.pid("n1"), fleet.cluster.data("n1").display());
+    std::fs::write(format!("{data}/of-the-operator"), vec![0; 128 << 20]).unwrap();
     fleet.until_status_has("shop", "exceeds its size, and the disk is running low");
     assert_eq!(fleet.exec("bank", "db", "echo row > $VOLUME_DATA/a; cat $VOLUME_DATA/a"), "row\n");
 
@@ -180,5 +182,40 @@ mod platforms {
         let own = fleet.ok("shop", &["events", "-n", "2000"]).matches("set: version").count();
         assert!((900..=1_000).contains(&own), "{own} events");
         assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
+    }
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_team_that_fills_the_disk_is_evicted_and_the_space_comes_back() {
+        let disk = r#"mkdir -p "$DATA"; mke2fs -q -t ext4 -m 0 "$DATA.disk" 300M; mount -o loop "$DATA.disk" "$DATA""#;
+        let fleet = Fleet::start_after("", disk);
+        fleet.apply("bank", r#"boxed("db", volumes = {"data": volume()})"#);
+        let declare = |revision: usize| {
+            let settings = format!(r#"volumes = {{"data": volume()}}, env = {{"R": "{revision}"}}, memory = "512MiB""#);
+            // A signal that can be ignored would leave it minutes to write.
+            let script = "trap '' TERM; until [ -e /attack ]; do sleep 0.1; done; . /attack";
+            fleet.apply("shop", &format!(r#"boxed("web", {script:?}, stop_grace = "5m", {settings})"#));
+        };
+        let free = "$(($(stat -f -c '%a * %S' /) - 100000))";
+        let attacks = [
+            ("cat /dev/zero > /big".to_owned(), "files outside its volumes"),
+            ("exec 3> /big; rm /big; cat /dev/zero >&3".to_owned(), "files outside its volumes"),
+            (format!("echo row > $VOLUME_DATA/a; fallocate -l {free} $VOLUME_DATA/a"), r#"its volume \"data\""#),
+        ];
+        for (revision, (attack, what)) in attacks.iter().enumerate() {
+            declare(revision);
+            fleet.exec("shop", "web", &format!("cat > /next <<'END'\n{attack}\nEND\nmv /next /attack"));
+            fleet.until_status_has("shop", &format!("evicted: it was filling the node's disk with {what}"));
+            let write =
+                "dd if=/dev/zero of=$VOLUME_DATA/a bs=1M count=20 conv=fsync && rm $VOLUME_DATA/a && echo written";
+            wait_for("free space", || fleet.exec("bank", "db", write).starts_with("written"));
+        }
+        declare(attacks.len());
+        assert_eq!(fleet.exec("shop", "web", "head -c 4 $VOLUME_DATA/a"), "row\n");
+        let status = fleet.cluster.environment.json(["status", "--json"]);
+        assert_eq!(service(&status, "bank/db")["replicas"][0]["restarts"], 0, "{status:#}");
     }
 }

@@ -19,6 +19,8 @@ use rustix::io::Errno;
 
 /// The maximum number of levels of directories that a [`Walk`] enters. Each holds a descriptor.
 pub const MAX_DEPTH: usize = 500;
+/// The unit of `st_blocks`, in bytes.
+const BLOCK: u64 = 512;
 
 /// Returns options for opening a file that a tenant owns, in a trusted directory.
 ///
@@ -161,21 +163,90 @@ impl Iterator for Walk {
 /// # Errors
 /// Those of a [`Walk`].
 pub fn disk_usage(directory: &Path, timeout: Duration) -> io::Result<u64> {
-    const BLOCK: u64 = 512;
-    let Some(root) = existing(Handle::open(directory))? else { return Ok(0) };
+    Ok(bytes_and_inodes(directory, timeout)?[0])
+}
+
+/// Like [`disk_usage`], and also counts the inodes.
+pub fn bytes_and_inodes(directory: &Path, timeout: Duration) -> io::Result<[u64; 2]> {
+    let Some(root) = existing(Handle::open(directory))? else { return Ok([0, 0]) };
     let start = Instant::now();
-    let mut bytes = 0_u64;
+    let [mut bytes, mut inodes] = [0_u64; 2];
     let mut linked = HashSet::new();
     for entry in root.walk()? {
         let (_, Handle { metadata, .. }) = entry?;
         if metadata.is_dir() || metadata.nlink() == 1 || linked.insert((metadata.dev(), metadata.ino())) {
             bytes = bytes.saturating_add(metadata.blocks().saturating_mul(BLOCK));
+            inodes += 1;
         }
         if start.elapsed() >= timeout {
             break;
         }
     }
-    Ok(bytes)
+    Ok([bytes, inodes])
+}
+
+/// Returns the disk space of the files that are deleted, but open in one of `processes`, in bytes. Each is a directory of `/proc`.
+pub fn deleted_bytes(processes: impl IntoIterator<Item = PathBuf>) -> u64 {
+    // Processes exit and close files meanwhile.
+    let open =
+        processes.into_iter().flat_map(|process| fs::read_dir(process.join("fd")).into_iter().flatten().flatten());
+    let is_deleted = |link: &fs::DirEntry| {
+        let target = fs::read_link(link.path()).unwrap_or_default().into_os_string();
+        target.as_bytes().ends_with(b" (deleted)") && !target.as_bytes().starts_with(b"/memfd:")
+    };
+    let files = open.filter(is_deleted).filter_map(|link| fs::metadata(link.path()).ok());
+    let mut seen = HashSet::new();
+    let deleted = files.filter(|file| file.is_file() && file.nlink() == 0 && seen.insert((file.dev(), file.ino())));
+    deleted.fold(0, |sum, file| sum.saturating_add(file.blocks().saturating_mul(BLOCK)))
+}
+
+/// Frees the space that the files below `directory` have reserved with `fallocate(2)` and never written. Their content, size and
+/// modification time stay. **No process may write to them meanwhile**, or its data could be lost.
+///
+/// # Errors
+/// Those of a [`Walk`], or the file system cannot punch holes.
+#[cfg(target_os = "linux")]
+pub fn release_preallocated(directory: &Path) -> io::Result<()> {
+    use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
+    /// The reservation in bytes up to which a file is left alone.
+    const SLACK: u64 = 64 << 10;
+    let Some(root) = existing(Handle::open(directory))? else { return Ok(()) };
+    for entry in root.walk()? {
+        let (_, handle) = entry?;
+        let (length, allocated) = (handle.metadata.len(), handle.metadata.blocks().saturating_mul(BLOCK));
+        if !handle.metadata.is_file() || allocated <= SLACK {
+            continue;
+        }
+        let file = nonblocking().write(true).open(handle.proc_path())?;
+        // Some file systems have taken data for a hole while it was not on the disk.
+        file.sync_data()?;
+        // To lseek, space that was never written is a hole.
+        let for_each_hole = |action: &mut dyn FnMut(u64, u64) -> Result<(), Errno>| {
+            let next =
+                |from| seek(&file, from).or_else(|error| if error == Errno::NXIO { Ok(length) } else { Err(error) });
+            let mut end = 0;
+            while let start = next(SeekFrom::Hole(end))?
+                && start < length
+            {
+                end = next(SeekFrom::Data(start))?.max(start + 1);
+                action(start, end - start)?;
+            }
+            Ok::<(), Errno>(())
+        };
+        let mut data = length;
+        for_each_hole(&mut |_, size| {
+            data = data.saturating_sub(size);
+            Ok(())
+        })?;
+        if allocated > data + data / 16 + SLACK {
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            for_each_hole(&mut |start, size| fallocate(&file, flags, start, size))?;
+            // This frees what is reserved beyond the end.
+            file.set_len(length)?;
+            file.set_modified(handle.metadata.modified()?)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes a file, or a directory tree of any depth. A path that does not exist is no error.
@@ -285,6 +356,30 @@ mod tests {
         fs::set_permissions(at("tree/b"), Permissions::from_mode(0o000)).unwrap();
         remove_tree(&at("tree")).unwrap();
         assert!(!at("tree").exists() && at("outside/file").exists());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn releasing_preallocated_space_changes_no_content() {
+        use std::os::unix::fs::FileExt as _;
+
+        use rustix::fs::{FallocateFlags, fallocate};
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("table");
+        let file = File::create_new(&path).unwrap();
+        fallocate(&file, FallocateFlags::empty(), 0, 16 << 20).unwrap();
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 16 << 20, 16 << 20).unwrap();
+        let mut expected = vec![0; 16 << 20];
+        for offset in [0, 4_090, 7 << 20] {
+            file.write_all_at(b"a row of data", offset as u64).unwrap();
+            expected[offset..][..13].copy_from_slice(b"a row of data");
+        }
+        let modified = file.metadata().unwrap().modified().unwrap();
+
+        release_preallocated(directory.path()).unwrap();
+        assert!(disk_usage(directory.path(), Duration::MAX).unwrap() < 8 << 20);
+        assert!(fs::read(&path).unwrap() == expected);
+        assert_eq!(file.metadata().unwrap().modified().unwrap(), modified);
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod config;
 mod core;
 mod demand;
 mod discovery;
+mod disk_guard;
 mod driver_checks;
 mod error;
 mod exchange;

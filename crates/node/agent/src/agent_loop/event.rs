@@ -10,6 +10,7 @@ use super::server_link::ServerLink;
 use super::{AgentLoop, RenderedFiles};
 use crate::closures::FetchedClosure;
 use crate::core::{CheckKind, CheckResult};
+use crate::disk_guard::DiskVerdict;
 use crate::driver_checks::DriverResults;
 use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
@@ -17,7 +18,7 @@ use crate::mesh::MeshState;
 use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
 use crate::servers::AckedHeartbeat;
-use crate::volumes::{Oversized, Scan};
+use crate::volumes::Scan;
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
@@ -48,7 +49,7 @@ pub(crate) enum AgentEvent {
     /// The sandbox drivers were tried.
     DriversChecked(DriverResults),
     /// The volumes that exceed their sizes have changed.
-    VolumesMeasured(Oversized),
+    DisksMeasured(DiskVerdict),
     /// The firewall rules were updated, or the update failed.
     FirewallChanged(FirewallState),
     /// The error from registering the agent in `resolv.conf`; `None` once that succeeds again.
@@ -94,7 +95,7 @@ impl AgentLoop {
                 self.update_network();
             }
             AgentEvent::DriversChecked(results) => self.driver_results = results,
-            AgentEvent::VolumesMeasured(oversized) => self.volume_scans.oversized = oversized,
+            AgentEvent::DisksMeasured(verdict) => self.on_disks_measured(verdict),
             AgentEvent::FirewallChanged(state) => self.on_firewall_changed(state),
             AgentEvent::ResolvConfChanged(problem) => self.resolv_conf_problem = problem,
             AgentEvent::NetworkChanged(status) => self.on_network_changed(status),

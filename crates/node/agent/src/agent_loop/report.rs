@@ -37,7 +37,7 @@ impl AgentLoop {
                 let planned = self.generation.node_config()?.unit(&report.replica)?;
                 if planned.unit.health.is_some() { run.live_secrets.accepted } else { run.rendered_secrets() }
             });
-            report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
+            report.oversized_volume = self.oversized_volume(&report.replica);
             // The report carries the number of a quarantined generation, although the processes are those of an earlier one.
             if report.state == ReplicaState::Healthy
                 && let Some(node_config) = self.generation.quarantined_config()

@@ -209,8 +209,8 @@ impl AgentLoop {
         if let Some(discovery) = self.discovery.take() {
             self.connect_network(&servers, &mut link, discovery, api);
         }
-        let limits = volumes::watch_limits(dirs.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
-        link.spawn(limits.map(drop));
+        let writers = self.volume_scans.writers.subscribe();
+        link.spawn(crate::disk_guard::guard_disks(dirs.clone(), writers, self.tasks.events()).map(drop));
         let sessions =
             session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(dirs.clone(), self.config.node.clone());

@@ -13,9 +13,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
-use crate::volumes::{
-    DesiredVolume, NodeVolumes, OutgoingVolume, Oversized, ReplicaVolumes, Scan, VolumeLimit, VolumeStore,
-};
+use crate::disk_guard::{DiskVerdict, Place, Writer};
+use crate::volumes::{DesiredVolume, NodeVolumes, OutgoingVolume, ReplicaVolumes, Scan, VolumeStore};
 
 /// The interval between scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,8 +25,8 @@ pub(super) struct VolumeScans {
     /// The time of the next scan, if one is scheduled.
     due: Option<Moment>,
     is_running: bool,
-    pub(super) limits: watch::Sender<Vec<VolumeLimit>>,
-    pub(super) oversized: Oversized,
+    pub(super) writers: watch::Sender<BTreeMap<Place, Writer>>,
+    verdict: DiskVerdict,
 }
 
 impl VolumeScans {
@@ -37,8 +36,8 @@ impl VolumeScans {
             last: store.sync(&[]),
             due: None,
             is_running: false,
-            limits: watch::Sender::default(),
-            oversized: Oversized::default(),
+            writers: watch::Sender::default(),
+            verdict: DiskVerdict::default(),
         }
     }
 
@@ -62,9 +61,6 @@ impl AgentLoop {
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
         let desired = self.generation.node_config().map(desired_volumes).unwrap_or_default();
-        let limits =
-            self.generation.node_config().map(|node_config| VolumeLimit::all(&self.launcher.dirs, node_config));
-        self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
             let scan = spawn_blocking(move || store.sync(&desired)).await;
@@ -104,14 +100,60 @@ impl AgentLoop {
                 let is_job = |user: &ReplicaId| node_config.unit(user).is_some_and(|planned| planned.unit.once);
                 held.extend(users.filter(|user| send.cutover || is_job(user)).map(|user| (user, reason.clone())));
             }
-        }
-        for (id, key) in &self.volume_scans.oversized.stopped {
-            held.insert(
-                id.clone(),
-                format!("stopped: its volume {key:?} exceeds its size, and the disk is running low"),
-            );
+            let DiskVerdict { stopped, evicted, .. } = &self.volume_scans.verdict;
+            for place in evicted {
+                held.extend(writers_of(node_config, place).map(|(id, key)| {
+                    let what = key.map_or("files outside its volumes".to_owned(), |key| format!("its volume {key:?}"));
+                    (id.clone(), format!("evicted: it was filling the node's disk with {what}"))
+                }));
+            }
+            for (id, key) in stopped.iter().flat_map(|volume| keys_of(node_config, *volume)) {
+                let reason = format!("stopped: its volume {key:?} exceeds its size, and the disk is running low");
+                held.insert(id.clone(), reason);
+            }
         }
         self.state.set_held(held);
+    }
+
+    pub(super) fn on_disks_measured(&mut self, verdict: DiskVerdict) {
+        let now = self.now();
+        for place in verdict.evicted.difference(&self.volume_scans.verdict.evicted) {
+            for (id, _) in self.generation.node_config().into_iter().flat_map(|config| writers_of(config, place)) {
+                tracing::warn!(replica = %id, "evicting a replica that is filling the disk");
+                self.state.kill(id, now);
+            }
+        }
+        self.volume_scans.verdict = verdict;
+    }
+
+    /// Returns the key of a volume of `replica` that exceeds its size.
+    pub(super) fn oversized_volume(&self, replica: &ReplicaId) -> Option<Name> {
+        let mut volumes = self.generation.node_config()?.replicas.get(replica)?.volumes.iter();
+        volumes.find(|(_, volume)| self.volume_scans.verdict.oversized.contains(&volume.id)).map(|(key, _)| key.clone())
+    }
+
+    /// Returns the places that the disk guard measures: all of teams, and volumes with a size.
+    fn writers(&self, node_config: &NodeConfig, is_unused: impl Fn(VolumeId) -> bool) -> BTreeMap<Place, Writer> {
+        let mut writers = BTreeMap::new();
+        for (id, replica) in &node_config.replicas {
+            let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
+            // Without root, the agent can neither read all files of containers nor keep teams apart.
+            let team = self.teams.of(&id.service).filter(|_| self.launcher.drivers.host.separates_users);
+            let writer = Writer { team, revision: replica.revision, size: None, has_exited: false };
+            for (key, volume) in &replica.volumes {
+                // The volume of a virtual machine is a disk image, which cannot outgrow its size.
+                let size = unit.volumes.get(key).and_then(|volume| volume.size).filter(|_| unit.run.vm().is_none());
+                let place = Place::Volume(volume.id);
+                if size.is_some() || writer.team.is_some() {
+                    let has_exited = self.volume_scans.verdict.evicted.contains(&place) && is_unused(volume.id);
+                    writers.insert(place, Writer { size, has_exited, ..writer.clone() });
+                }
+            }
+            if writer.team.is_some() && unit.run.is_sandboxed() {
+                writers.insert(Place::Ephemeral(id.clone()), writer);
+            }
+        }
+        writers
     }
 
     /// Publishes the local volumes to the transfer tasks, including whether their replicas have exited.
@@ -128,6 +170,7 @@ impl AgentLoop {
                 .any(|(id, run)| run.spec.locks.contains(&lock) && self.state.runs(id, &run.spec.incarnation.revision));
             !is_locked && users_of(node_config, volume).all(|user| self.state.is_quiesced(user))
         };
+        self.volume_scans.writers.send_replace(self.writers(node_config, is_unused));
         let sends = node_config.sends.iter().map(|(id, send)| {
             (*id, OutgoingVolume { send: send.clone(), is_quiesced: send.cutover && is_unused(*id) })
         });
@@ -232,11 +275,26 @@ fn desired_volumes(node_config: &NodeConfig) -> Vec<DesiredVolume> {
 }
 
 fn users_of(node_config: &NodeConfig, volume: VolumeId) -> impl Iterator<Item = &ReplicaId> {
-    let users = node_config
-        .replicas
-        .iter()
-        .filter(move |(_, replica)| replica.volumes.values().any(|planned| planned.id == volume));
-    users.map(|(id, _)| id)
+    keys_of(node_config, volume).map(|(id, _)| id)
+}
+
+/// Returns the replicas that use `volume`, each with its key there.
+fn keys_of(node_config: &NodeConfig, volume: VolumeId) -> impl Iterator<Item = (&ReplicaId, &Name)> {
+    node_config.replicas.iter().filter_map(move |(id, replica)| {
+        replica.volumes.iter().find(|(_, planned)| planned.id == volume).map(|(key, _)| (id, key))
+    })
+}
+
+/// Returns the replicas that write to `place`, each with the key of that volume.
+fn writers_of<'a>(
+    node_config: &'a NodeConfig,
+    place: &'a Place,
+) -> impl Iterator<Item = (&'a ReplicaId, Option<&'a Name>)> {
+    let writers = match place {
+        Place::Volume(volume) => keys_of(node_config, *volume).map(|(id, key)| (id, Some(key))).collect(),
+        Place::Ephemeral(id) => vec![(id, None)],
+    };
+    writers.into_iter()
 }
 
 /// Returns the replicas that use any local volume of `id`.

@@ -56,6 +56,15 @@ impl NodeState {
         self.held = held;
     }
 
+    /// Has a running replica killed without a drain or a grace period.
+    pub(crate) fn kill(&mut self, id: &ReplicaId, now: Moment) {
+        let Some(replica) = self.replicas.get_mut(id) else { return };
+        replica.stop(false, &self.timings, now);
+        if let Phase::Stopping { kill_at, .. } = &mut replica.phase {
+            *kill_at = now;
+        }
+    }
+
     /// Returns true if a replica that must stay stopped, for example for a volume transfer, has no process left.
     pub(crate) fn is_quiesced(&self, id: &ReplicaId) -> bool {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)

@@ -108,12 +108,13 @@ fn write_failure(directory: &Path) -> Option<String> {
 
 /// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
 pub fn is_under_pressure(directory: &Path) -> bool {
-    free_bytes_if_under_pressure(directory).is_some()
+    Space::of(directory).is_ok_and(|space| space.free < reserved_bytes(space.size))
 }
 
-/// Returns the free bytes on the disk that contains `directory`, if it [`is_under_pressure`].
-pub fn free_bytes_if_under_pressure(directory: &Path) -> Option<u64> {
-    Space::of(directory).ok().filter(Space::is_under_pressure).map(|space| space.free)
+/// Returns the free space below which a disk of `size` bytes is under pressure. 15 % is the kubelet's threshold for images. On a large
+/// disk, that is far more than any release needs.
+pub fn reserved_bytes(size: u64) -> u64 {
+    (size / 100 * 15).min(4 << 30)
 }
 
 /// The space of a file system in bytes.
@@ -127,11 +128,6 @@ impl Space {
         let disk = rustix::fs::statvfs(directory)?;
         let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         Ok(Self { free, size })
-    }
-
-    /// 15 % is the kubelet's threshold for images. On a large disk, that is far more than any release needs.
-    fn is_under_pressure(&self) -> bool {
-        self.free < (self.size / 100 * 15).min(4 << 30)
     }
 }
 
@@ -147,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_large_disk_is_under_pressure_only_when_few_gigabytes_are_left() {
-        let is_under_pressure = |free: u64, size: u64| Space { free: free << 30, size: size << 30 }.is_under_pressure();
+        let is_under_pressure = |free: u64, size: u64| (free << 30) < reserved_bytes(size << 30);
         assert!(is_under_pressure(1, 10) && !is_under_pressure(2, 10));
         assert!(is_under_pressure(3, 250) && !is_under_pressure(30, 250));
     }

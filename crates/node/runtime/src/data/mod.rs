@@ -9,5 +9,5 @@ pub mod record;
 pub mod trash;
 
 pub use access::Access;
-pub use disk::{DiskMonitor, DiskState, free_bytes_if_under_pressure, is_under_pressure};
+pub use disk::{DiskMonitor, DiskState, is_under_pressure, reserved_bytes};
 pub use layout::{DataDir, ReplicaDir, VolumeDir, replica_of};

@@ -3,6 +3,7 @@
 //! A new driver is a module here, and a line in `DRIVERS`.
 
 mod container;
+mod ephemeral;
 mod exec;
 mod host;
 mod microvm;
@@ -21,6 +22,7 @@ use icefield_spec::{Name, Run, StorePath, Unit};
 
 pub use container::container_listeners;
 pub(crate) use container::{network_hook, set_up_mounts};
+pub use ephemeral::EphemeralStorage;
 pub use host::DriverHost;
 pub use host::GuestConfig;
 pub use search::{ExecutableNotFound, find_executable};

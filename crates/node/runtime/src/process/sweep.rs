@@ -89,7 +89,7 @@ pub fn pid_with_ancestors(pid: u32) -> Vec<u32> {
 }
 
 /// Returns the processes among `all` that `ancestor` or one of its descendants has started, and that have not exited.
-fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
+pub(crate) fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
     let mut children: BTreeMap<u32, Vec<Entry>> = BTreeMap::new();
     for entry in all {
         children.entry(entry.parent).or_default().push(entry);

@@ -98,6 +98,25 @@ impl Podman {
         self.unshare(self.command(), program)
     }
 
+    /// Returns the name of each container, with the directory of its writable layer.
+    ///
+    /// This reads the records of containers/storage, because `podman inspect` takes too long for a disk that is filling up.
+    pub(crate) fn writable_layers(&self) -> Vec<(String, PathBuf)> {
+        #[derive(Deserialize)]
+        struct Container {
+            names: Vec<String>,
+            layer: String,
+        }
+        // The file that Podman uses depends on its version.
+        let directories = ["overlay-containers", "run/overlay-containers"].map(|name| self.memory.join(name));
+        let files = directories.iter().flat_map(|at| [at.join("containers.json"), at.join("volatile-containers.json")]);
+        let containers = files.filter_map(|file| serde_json::from_slice::<Vec<Container>>(&fs::read(file).ok()?).ok());
+        let layer = |Container { mut names, layer }| {
+            Some((names.pop()?, self.directory.join("storage/overlay").join(layer).join("diff")))
+        };
+        containers.flatten().filter_map(layer).collect()
+    }
+
     /// Returns the directory with a file for each image that is loaded.
     pub(crate) fn images(&self) -> PathBuf {
         self.directory.join("images")

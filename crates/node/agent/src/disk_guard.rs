@@ -1,0 +1,348 @@
+//! Keeps replicas from filling the node's disk. It measures them, as the kubelet does, since few file systems have project quotas on.
+//!
+//! Nothing is stopped while a disk has its *reserve* free. Below that, two rules apply:
+//!
+//! - A team that has taken more of the reserve than is left, and at least a quarter of it, is evicted: those of its replicas that have
+//!   grown the most are killed. That deletes their writable layers, and frees what their volumes have preallocated.
+//! - A replica is stopped if one of its volumes exceeds its declared size by more than a tenth of what is left.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use icefield_fs::untrusted::{bytes_and_inodes, release_preallocated};
+use icefield_plan::{ReplicaId, VolumeId};
+use icefield_runtime::data::{DataDir, reserved_bytes};
+use icefield_runtime::driver::EphemeralStorage;
+use icefield_spec::{Bytes, Revision};
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+
+use crate::agent_loop::AgentEvent;
+use crate::volumes::MEASURE_TIMEOUT;
+
+/// The assumed maximum write rate, in bytes per second. The less space is free, the sooner it is checked again.
+const MAX_WRITE_RATE: f64 = 8e9;
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum measurement interval without disk pressure.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which an evicted replica stays stopped unless it gets a new revision. It is the kubelet's pressure transition period.
+const EVICTION_TIME: Duration = Duration::from_secs(300);
+
+/// An amount of disk space: bytes and inodes.
+type Space = [u64; 2];
+const BYTES: usize = 0;
+
+/// A place that replicas write to.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Place {
+    /// A local volume.
+    Volume(VolumeId),
+    /// The container layers, scratch directories and logs of a replica.
+    Ephemeral(ReplicaId),
+}
+
+/// The replica that uses a [`Place`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Writer {
+    /// `None` for an operator's service without a namespace, which is never evicted.
+    pub(crate) team: Option<String>,
+    pub(crate) revision: Revision,
+    /// The declared size of a volume.
+    pub(crate) size: Option<Bytes>,
+    /// True once an eviction has ended all processes that use a volume.
+    pub(crate) has_exited: bool,
+}
+
+/// The result of the measurements.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DiskVerdict {
+    /// The volumes that exceed their sizes.
+    pub(crate) oversized: BTreeSet<VolumeId>,
+    /// Those of them whose replicas must stop.
+    pub(crate) stopped: BTreeSet<VolumeId>,
+    /// The places whose replicas must be killed, and stay stopped.
+    pub(crate) evicted: BTreeSet<Place>,
+}
+
+/// The free space of a file system, and the amount below which it is under pressure.
+#[derive(Debug, Clone, Copy, Default)]
+struct Disk {
+    free: Space,
+    reserve: Space,
+}
+
+impl Disk {
+    /// Returns a disk without a reserve if `directory` does not exist yet.
+    fn of(directory: &Path) -> Self {
+        /// The number of inodes that ext4 has for the largest reserve of bytes.
+        const MAX_RESERVED_INODES: u64 = 1 << 18;
+        let Ok(disk) = rustix::fs::statvfs(directory) else { return Self::default() };
+        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let inodes = (disk.f_files / 100 * 15).min(MAX_RESERVED_INODES);
+        Self { free: [free, disk.f_favail], reserve: [reserved_bytes(size), inodes] }
+    }
+
+    /// Returns the indexes of the resources that are below their reserve.
+    fn short(&self) -> impl Iterator<Item = usize> {
+        (0..self.free.len()).filter(|at| self.free[*at] < self.reserve[*at])
+    }
+
+    fn is_under_pressure(&self) -> bool {
+        self.short().next().is_some()
+    }
+}
+
+/// The disk of the volumes, and that of all else. They are the same unless the operator has mounted one.
+#[derive(Debug, Clone, Copy, Default)]
+struct Disks([Disk; 2]);
+
+impl Disks {
+    fn now(dirs: &DataDir) -> Self {
+        Self([Disk::of(&dirs.volumes()), Disk::of(dirs.root())])
+    }
+
+    const fn index(place: &Place) -> usize {
+        if matches!(place, Place::Volume(_)) { 0 } else { 1 }
+    }
+
+    /// True if a disk has come under pressure or recovered, or has lost an eighth of what was left.
+    fn differ_from(&self, before: &Self) -> bool {
+        self.0.iter().zip(&before.0).any(|(now, before)| {
+            now.is_under_pressure() != before.is_under_pressure()
+                || now.short().any(|at| now.free[at] < before.free[at] / 8 * 7)
+        })
+    }
+}
+
+/// The measurements of one [`Place`].
+#[derive(Debug)]
+struct Usage {
+    writer: Writer,
+    used: Space,
+    /// The usage before the disk came under pressure, or else the first that was measured.
+    baseline: Option<Space>,
+    /// The time that the last measurement took.
+    cost: Duration,
+    /// The time of its eviction, and the revision that it had.
+    eviction: Option<(Instant, Revision)>,
+    is_trimmed: bool,
+}
+
+impl Usage {
+    const fn new(writer: Writer) -> Self {
+        Self { writer, used: [0, 0], baseline: None, cost: Duration::ZERO, eviction: None, is_trimmed: false }
+    }
+
+    fn growth(&self, resource: usize) -> u64 {
+        self.used[resource].saturating_sub(self.baseline.unwrap_or_default()[resource])
+    }
+}
+
+#[derive(Debug, Default)]
+struct DiskGuard {
+    places: BTreeMap<Place, Usage>,
+    disks: Disks,
+}
+
+impl DiskGuard {
+    /// Takes the places of the node config. A volume that has left it still counts against its team while the pressure lasts.
+    fn set_writers(&mut self, writers: &BTreeMap<Place, Writer>) {
+        self.places.retain(|place, usage| {
+            usage.writer.has_exited = false;
+            writers.contains_key(place) || matches!(place, Place::Volume(_)) && usage.growth(BYTES) > 0
+        });
+        for (place, writer) in writers {
+            self.places.entry(place.clone()).or_insert_with(|| Usage::new(writer.clone())).writer = writer.clone();
+        }
+    }
+
+    /// Measures all places. `report` gets interim verdicts, so that a volume with millions of files delays no eviction.
+    fn measure(&mut self, dirs: &DataDir, mut report: impl FnMut(DiskVerdict)) {
+        let ephemeral = EphemeralStorage::list(dirs);
+        let mut order: Vec<Place> = self.places.keys().cloned().collect();
+        order.sort_by_key(|place| self.places[place].cost);
+        for place in order {
+            let Some(usage) = self.places.get_mut(&place) else { continue };
+            let start = Instant::now();
+            let directories = match &place {
+                Place::Volume(id) => vec![dirs.volume(*id).data()],
+                Place::Ephemeral(id) => ephemeral.directories(id),
+            };
+            if usage.eviction.is_some() && usage.writer.has_exited && !std::mem::replace(&mut usage.is_trimmed, true) {
+                let trimmed = directories.iter().try_for_each(|directory| release_preallocated(directory));
+                trimmed
+                    .unwrap_or_else(|error| tracing::warn!(%error, "cannot free the preallocated space of {place:?}"));
+            }
+            let measured = directories.iter().try_fold([0, 0], |sum: Space, directory| {
+                let [bytes, inodes] = bytes_and_inodes(directory, MEASURE_TIMEOUT)?;
+                Ok::<Space, io::Error>([sum[0] + bytes, sum[1] + inodes])
+            });
+            // The disk is read last, so that no baseline includes what has caused the pressure.
+            self.disks = Disks::now(dirs);
+            let is_under_pressure = self.disks.0[Disks::index(&place)].is_under_pressure();
+            match measured {
+                Ok(used) => {
+                    usage.baseline = usage.baseline.filter(|_| is_under_pressure).or(Some(used));
+                    usage.used = used;
+                }
+                // Directories that are too deep to measure could hide any amount.
+                Err(error) if error.kind() == ErrorKind::QuotaExceeded => usage.used[BYTES] = u64::MAX,
+                Err(error) => tracing::warn!(throttled = true, %error, "cannot measure {place:?}, so it has no limit"),
+            }
+            if is_under_pressure && let Place::Ephemeral(id) = &place {
+                usage.used[BYTES] = usage.used[BYTES].saturating_add(ephemeral.deleted_bytes(id));
+            }
+            usage.cost = start.elapsed();
+            if is_under_pressure {
+                report(self.judge(Instant::now()));
+            }
+        }
+        report(self.judge(Instant::now()));
+    }
+
+    fn judge(&mut self, now: Instant) -> DiskVerdict {
+        let offenders = self.offenders();
+        let mut verdict = DiskVerdict::default();
+        for (place, usage) in &mut self.places {
+            if offenders.contains(place) {
+                usage.eviction.get_or_insert((now, usage.writer.revision));
+            } else if usage
+                .eviction
+                .is_some_and(|(at, revision)| now >= at + EVICTION_TIME || revision != usage.writer.revision)
+            {
+                (usage.eviction, usage.is_trimmed) = (None, false);
+            }
+            verdict.evicted.extend(usage.eviction.map(|_| place.clone()));
+            if let (Place::Volume(id), Some(size)) = (place, usage.writer.size)
+                && let Some(excess @ 1..) = usage.used[BYTES].checked_sub(size.get())
+            {
+                verdict.oversized.insert(*id);
+                // A small excess is not what fills the disk.
+                let Disk { free, reserve } = self.disks.0[Disks::index(place)];
+                verdict.stopped.extend((free[BYTES] < reserve[BYTES] && excess > free[BYTES] / 10).then_some(*id));
+            }
+        }
+        verdict
+    }
+
+    /// Returns the places that have grown the most, of each team that has taken too much of a reserve.
+    fn offenders(&self) -> BTreeSet<Place> {
+        let mut by_team: BTreeMap<(&str, usize), Vec<(&Place, &Usage)>> = BTreeMap::new();
+        for (place, usage) in &self.places {
+            if let Some(team) = &usage.writer.team {
+                by_team.entry((team, Disks::index(place))).or_default().push((place, usage));
+            }
+        }
+        let mut offenders = BTreeSet::new();
+        for ((_, disk), mut places) in by_team {
+            let disk = &self.disks.0[disk];
+            for resource in disk.short() {
+                // The minimum spares those who merely happen to write while another fills the disk.
+                let allowance = u128::from(disk.free[resource].max(disk.reserve[resource] / 4));
+                let mut rest: u128 = places.iter().map(|(_, usage)| u128::from(usage.growth(resource))).sum();
+                if rest <= allowance {
+                    continue;
+                }
+                places.sort_by_key(|(_, usage)| Reverse(usage.growth(resource)));
+                for (place, usage) in &places {
+                    if rest > allowance / 4 {
+                        offenders.insert(Place::clone(place));
+                        rest -= u128::from(usage.growth(resource));
+                    }
+                }
+            }
+        }
+        offenders
+    }
+}
+
+/// Measures the places of `writers`, and reports each change of the verdict to the agent's loop until that exits.
+pub(crate) async fn guard_disks(
+    dirs: DataDir,
+    mut writers: watch::Receiver<BTreeMap<Place, Writer>>,
+    events: mpsc::UnboundedSender<AgentEvent>,
+) -> Option<()> {
+    let mut state = (DiskGuard::default(), DiskVerdict::default());
+    let mut due = Instant::now();
+    let mut measured = BTreeMap::new();
+    loop {
+        // Each `?` ends the task: the agent's loop has exited, or a panic was printed.
+        let current = writers.wait_for(|writers| !writers.is_empty() || !measured.is_empty()).await.ok()?.clone();
+        let own = dirs.clone();
+        let disks = spawn_blocking(move || Disks::now(&own)).await.ok()?;
+        let start = Instant::now();
+        if start >= due || disks.differ_from(&state.0.disks) || current != measured {
+            state.0.set_writers(&current);
+            measured = current;
+            let (dirs, events) = (dirs.clone(), events.clone());
+            let measure = move || {
+                state.0.measure(&dirs, |verdict| {
+                    if std::mem::replace(&mut state.1, verdict) != state.1 {
+                        AgentEvent::DisksMeasured(state.1.clone()).send_to(&events);
+                    }
+                });
+                state
+            };
+            state = spawn_blocking(measure).await.ok()?;
+            // The next comparison must include what was written during the measurement.
+            state.0.disks = disks;
+            // Limit the duty cycle to 1%, or 10% under disk pressure.
+            due = match disks.0.iter().any(Disk::is_under_pressure) {
+                true => start + MAX_CHECK_INTERVAL.max(start.elapsed() * 10),
+                false => start + MEASURE_INTERVAL.max(start.elapsed() * 100),
+            };
+        }
+        let free = disks.0.iter().filter(|disk| disk.reserve[BYTES] > 0).map(|disk| disk.free[BYTES]).min();
+        let delay = Duration::from_secs_f64(free.unwrap_or(0) as f64 / MAX_WRITE_RATE);
+        tokio::time::sleep(delay.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Creates a guard whose disks have `free` of a reserve of 400 bytes. Each replica has grown by its number of bytes.
+    fn guard(free: u64, replicas: &[(&str, u64)]) -> DiskGuard {
+        let usage = |(replica, growth): &(&str, u64)| {
+            let id: ReplicaId = replica.parse().unwrap();
+            let team = id.service.namespace().map(str::to_owned);
+            let writer = Writer { team, revision: Revision::of("1"), size: None, has_exited: false };
+            (
+                Place::Ephemeral(id),
+                Usage { used: [5_000 + growth, 0], baseline: Some([5_000, 0]), ..Usage::new(writer) },
+            )
+        };
+        let disks = Disks([Disk { free: [free, 0], reserve: [400, 0] }; 2]);
+        DiskGuard { places: replicas.iter().map(usage).collect(), disks }
+    }
+
+    fn evicted(guard: &mut DiskGuard, now: Instant) -> String {
+        let name = |place| if let Place::Ephemeral(id) = place { id.to_string() } else { unreachable!() };
+        Vec::from_iter(guard.judge(now).evicted.into_iter().map(name)).join(" ")
+    }
+
+    #[test]
+    fn only_those_who_take_the_reserve_are_evicted() {
+        let at = |free, replicas: &[(&str, u64)]| evicted(&mut guard(free, replicas), Instant::now());
+        assert_eq!(at(400, &[("shop/web/0", 9_000)]), "", "the reserve is intact");
+        assert_eq!(at(210, &[("shop/web/0", 190)]), "");
+        assert_eq!(at(0, &[("shop/web/0", 900), ("shop/db/0", 9), ("bank/db/0", 90), ("own/0", 900)]), "shop/web/0");
+        assert_eq!(at(190, &[("shop/web/0", 105), ("shop/web/1", 105)]), "shop/web/0 shop/web/1");
+    }
+
+    #[test]
+    fn an_eviction_outlasts_the_pressure_that_it_ends() {
+        let start = Instant::now();
+        let mut guard = guard(0, &[("shop/web/0", 900), ("bank/web/0", 900)]);
+        assert_eq!(evicted(&mut guard, start), "bank/web/0 shop/web/0");
+        guard.disks.0[1].free[BYTES] = 1_800;
+        guard.places.values_mut().next().unwrap().writer.revision = Revision::of("2");
+        assert_eq!(evicted(&mut guard, start + EVICTION_TIME / 2), "shop/web/0");
+        assert_eq!(evicted(&mut guard, start + EVICTION_TIME), "");
+    }
+}
