@@ -161,7 +161,7 @@ let
     ++ lib.optional cfg.agent.virtualMachines "microvm-qemu"
     ++ lib.optional (cfg.agent.containers && cfg.agent.virtualMachines) "container-qemu";
 
-  # It runs as root to sandbox builds in namespaces, under unprivileged users.
+  # It starts as root to confine its listener and its builds, under unprivileged users.
   git =
     unit "git" "git serve"
       {
@@ -197,6 +197,8 @@ let
         path =
           with pkgs;
           [ config.nix.package conntrack-tools iproute2 keepalived nftables openssh restic slirp4netns util-linux wireguard-tools ]
+          # For the builds of a team that has this node reserved.
+          ++ [ bash bubblewrap gitMinimal ]
           # Every NixOS kernel has WireGuard, but a container has the kernel of its host.
           ++ lib.optional config.boot.isContainer wireguard-go
           ++ containerTools

@@ -20,6 +20,7 @@ mod push;
 mod reboot;
 mod root_images;
 mod storage;
+mod untrusted;
 
 use std::process::Command;
 

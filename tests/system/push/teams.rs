@@ -9,6 +9,7 @@ use std::process::Command;
 use icefield_lab::{TestImage, TestRegistry, require};
 
 use super::{assert_has, declaring};
+use crate::common::Outcome;
 use crate::common::git::Pusher;
 use crate::common::secure::{SecureCluster, wait_for};
 
@@ -91,6 +92,39 @@ fn keys_are_accepted_immediately_after_a_ca_rotation() {
         let outcome = anna.ssh(&[], "status");
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     }
+}
+
+#[test]
+fn the_listener_has_no_privileges_and_cannot_pass_for_a_server() {
+    require::root();
+    require::program("curl");
+    let mut cluster = SecureCluster::start();
+    let [_, https] = endpoint(&mut cluster, "s1");
+    let accepts = |name: &str| {
+        let authority = cluster.environment.write("authority.pem", &cluster.environment.ok(["git", "ca"]));
+        let mut curl = Command::new("curl");
+        curl.args(["--noproxy", "*", "--resolve", &format!("{name}:{https}:127.0.0.1"), "--cacert"]).arg(authority);
+        curl.arg(format!("https://{name}:{https}/")).output().unwrap().status.success()
+    };
+    assert!(accepts("git.icefield") && !accepts("server.icefield"));
+
+    let endpoint = cluster.pid("git-s1");
+    let children = fs::read_to_string(format!("/proc/{endpoint}/task/{endpoint}/children")).unwrap();
+    let listener = std::path::Path::new("/proc").join(children.trim());
+    let status = fs::read_to_string(listener.join("status")).unwrap();
+    assert_has(&status, &["CapPrm:\t0000000000000000", "NoNewPrivs:\t1"]);
+    assert!(!status.contains("Uid:\t0"), "{status}");
+    let files: Vec<_> = fs::read_dir(listener.join("root")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(files, ["socket"]);
+    assert_ne!(fs::read_link(listener.join("ns/net")).unwrap(), fs::read_link("/proc/self/ns/net").unwrap());
+
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+    cluster.until("the rotation ends", &["auth", "ca", "status", "--json"], |status| {
+        status["authorities"].as_array().unwrap().len() == 1 && status["phase"].is_null()
+    });
+    wait_for("a certificate of the new CA", || accepts("git.icefield"));
+    cluster.kill("git-s1");
+    wait_for("the listener's exit", || TcpStream::connect(("127.0.0.1", https)).is_err());
 }
 
 #[test]
@@ -271,12 +305,12 @@ fn a_push_survives_the_loss_of_its_server() {
     fs::write(&authority, cluster.environment.ok(["git", "ca", "--server", &cluster.url("s2")])).unwrap();
     let settings = [
         format!("http.sslCAInfo={}", authority.display()),
-        format!("http.curloptResolve=server.icefield:{port}:127.0.0.1"),
+        format!("http.curloptResolve=git.icefield:{port}:127.0.0.1"),
     ];
     let by_https = |token: &str, words: &[&str]| {
-        let url = format!("https://anna:{token}@server.icefield:{port}/shop.git");
+        let url = format!("https://anna:{token}@git.icefield:{port}/shop.git");
         let mut git = anna.command(&[&["-c", &settings[0], "-c", &settings[1], words[0], &url], &words[1..]].concat());
-        crate::common::Outcome::from(git.env_remove("GIT_SSL_CAINFO").output().unwrap())
+        Outcome::from(git.env_remove("GIT_SSL_CAINFO").output().unwrap())
     };
     anna.commit(&[("icefield.star", &declaring("by-https"))]);
     assert_has(&by_https("guess", &["push", "main"]).stderr, &["Authentication failed"]);

@@ -267,11 +267,15 @@ impl Compiler<'_> {
             host_processes: _,
             host_network: _,
             egress,
+            isolation,
         } = quota;
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());
         if !egress.is_default() {
             self.findings.differs("egress", "it is not enforced; add a NetworkPolicy");
+        }
+        if *isolation == icefield_spec::Isolation::Vm {
+            self.findings.differs("isolation", "only these pods get a VM; add an admission policy for others");
         }
         if name.len() > Name::MAX_LEN {
             self.findings.reject("namespace()", format!("{name} has more than 63 characters"));

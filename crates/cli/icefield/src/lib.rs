@@ -51,6 +51,19 @@ use icefield_worker::TemplateWorker;
 
 use crate::cli::Cli;
 
+/// Runs the network-facing process of a git endpoint.
+#[cfg(feature = "linux")]
+fn git_listener(mut arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<u8, CommandError> {
+    use icefield_gitops::Listener;
+    if !arguments.any(|word| word == Listener::PLAIN) {
+        Listener::confine()
+            .map_err(|error| CommandError::caused_by("cannot drop the listener's privileges", &error))?;
+    }
+    daemon::log_to_stderr();
+    connect::runtime()?.block_on(Listener::serve())?;
+    Ok(0)
+}
+
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
     // Every replica's process has a shim beside it, so a shim starts before anything that would cost memory. So does a template
@@ -70,6 +83,8 @@ pub fn main() -> ExitCode {
         Some(first) if first == *icefield_gitops::Sandbox::ENTRY => {
             return finish(Err(icefield_gitops::enter_sandbox(arguments).into()));
         }
+        #[cfg(feature = "linux")]
+        Some(first) if first == *icefield_gitops::Listener::ENTRY => return finish(git_listener(arguments)),
         _ => {}
     }
     if let Err(error) = addon::dispatch() {

@@ -85,6 +85,22 @@ impl CertificateAuthority {
         Chain::new(vec![self.sign(request, holder, validity, now)?, self.certificate.der().clone()])
     }
 
+    /// Issues the HTTPS certificate of a git endpoint, for the name `git.icefield`, and returns it as PEM text. It names no
+    /// [`Identity`], so no server, agent or client takes it for one of a machine.
+    ///
+    /// # Errors
+    /// See [`Self::issue`].
+    pub fn issue_for_git(
+        &self,
+        request: &SigningRequest,
+        validity: Duration,
+        now: Timestamp,
+    ) -> Result<String, PkiError> {
+        let holder =
+            (subject("Icefield git endpoints", "git"), names("icefield:///git".into(), vec!["git.icefield".into()])?);
+        Ok(crate::pem::write([&self.sign(request, holder, validity, now)?]))
+    }
+
     /// Signs a certificate with this subject and these alternative names.
     pub(crate) fn sign(
         &self,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -35,6 +35,14 @@ impl Directories {
     /// Returns the parent of the per-session temporary directories.
     pub(crate) fn sessions(&self) -> PathBuf {
         self.root.join("sessions")
+    }
+
+    /// Returns the root directory of the listener. Its parent keeps everybody else from the socket in it.
+    pub(crate) fn listener(&self) -> io::Result<PathBuf> {
+        let directory = self.root.join("listener/root");
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o711))?;
+        Ok(directory)
     }
 
     /// Returns a repository's pack cache directory.
@@ -85,8 +93,23 @@ impl Directories {
         Err(PushError::Cancelled)
     }
 
+    /// Waits until `team` may build on this machine, which it may while the files are open. `on_wait` is called if it must wait.
+    pub(crate) fn lock_builder(
+        &self,
+        team: Option<&Name>,
+        stop: &AtomicBool,
+        on_wait: impl Fn(),
+    ) -> Result<[File; 2], PushError> {
+        // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
+        let of_team = self.lock(&Self::team_lock(team.map_or("", Name::as_str)), 1, stop, &on_wait)?;
+        let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
+        let builder = self.lock("builder", builders, stop, &on_wait)?;
+        self.evict_builds();
+        Ok([of_team, builder])
+    }
+
     /// Removes the build caches that are not in use, the least recently used one first, while the disk is short of space.
-    pub(crate) fn evict_builds(&self) {
+    fn evict_builds(&self) {
         const MAX_RESERVE: u64 = 10 << 30;
         let is_short = || {
             rustix::fs::statvfs(&self.root).is_ok_and(|disk| {
@@ -107,7 +130,7 @@ impl Directories {
     }
 
     /// Returns the name of the lock on the build cache of `team`; empty for the fleet.
-    pub(crate) fn team_lock(team: &str) -> String {
+    fn team_lock(team: &str) -> String {
         format!("team.{team}")
     }
 

@@ -1,11 +1,12 @@
 //! Push-to-deploy and GitOps sync.
 //!
-//! An [`Endpoint`] runs alongside a server. It authenticates clients and spawns a [`Session`] process per request. The session speaks the
+//! An [`Endpoint`] runs alongside a server. Its unprivileged [`Listener`] authenticates clients, and it spawns a [`Session`] process
+//! per request. The session speaks the
 //! git protocol, validates the pack, and has a [`Deployer`] apply each branch. The deployer runs the pushed code in a [`Sandbox`].
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `endpoint/` | SSH, HTTPS, the socket for the system sshd, and GitOps sync scheduling |
+//! | `endpoint/` | the listener with SSH and HTTPS, the socket for it and the system sshd, and GitOps sync scheduling |
 //! | `session` | the per-request process and its cluster clients |
 //! | `wire/` | the receive-pack protocol, and pack limits |
 //! | `receive` | the push pipeline: lock, store objects, then deploy and report each branch |
@@ -15,7 +16,7 @@
 //! | `fetcher` | sandboxed access to other git servers |
 //! | `remote` | GitOps fetches, signature verification, and commits for review |
 //! | `sandbox/` | bubblewrap, and build resource limits |
-//! | `pipeline/` | build, plan, apply and rollback of a commit; the sync of a GitOps source |
+//! | `pipeline/` | build, plan, apply and rollback of a commit; builds on reserved nodes; the sync of a GitOps source |
 //!
 //! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
 //! can accept any push, and a crash leaves no stale locks.
@@ -54,12 +55,12 @@ mod wire;
 
 pub use checkout::lfs::NO_LFS_SERVER;
 pub use directories::{Directories, remove_tree};
-pub use endpoint::{Developer, Endpoint, HostKey, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh};
+pub use endpoint::{Developer, Endpoint, Listener, call_socket, run_sync_loop, serve_socket};
 pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{
     BuildJob, BuildSettings, Evaluator, addresses, check_tools, describe_route, push, rollback, routes_of, run_build,
-    sync, unknown_stack,
+    run_remote_build, sync, unknown_stack,
 };
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;

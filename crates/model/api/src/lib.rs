@@ -44,8 +44,8 @@ pub use delivery::gitops::{
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
-    GitCredential, GitLease, GitUser, HostKeySeed, PendingBranchUpdate, Repositories, Repository, RepositoryChange,
-    RepositoryStep, StoredPack,
+    BuildSessionRequest, GitCertificate, GitCertificateRequest, GitCredential, GitLease, GitUser, HostKeySeed,
+    PendingBranchUpdate, Repositories, Repository, RepositoryChange, RepositoryStep, StoredPack,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{

@@ -19,25 +19,25 @@ use crate::RequestKind::{Backup, Compute, Heartbeat as Report, NodeConfig, Read,
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupRequest, BackupSelection,
-    Backups, BaseHistory, BaseRolloutResponse, BlockPage, BuildSecrets, BuildSecretsRequest, CaStatus, CallerStatus,
-    ClosureManifest, ClosurePeers, ClosureProgress, ClusterBackupKind, ClusterBackupStatus, DeniedCalls,
-    DeviceAuthorization, DialBack, Done, DrainReport, EndpointChanges, EndpointUpdate, EndpointWatch, EnrollRequest,
-    EnrollResponse, EvaluateRequest, EvaluateResponse, Events, ExportedRecoveryKey, FilePart, Forecast, GitCredential,
-    GitUser, GitopsSourceRequest, GitopsSources, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
-    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens,
-    LoginOptions, LoginRequest, LoginResponse, NetworkUpdate, NetworkWatch, NodeAction, NodeAddresses, NodeHistory,
-    NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress,
-    PastGeneration, PlanReport, Reach, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
-    RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest,
-    RelayBatch, RelayResponse, Releases, RenewRequest, RenewResponse, Replay, Repositories, Repository,
-    RepositoryChange, RepositoryCredentials, RestorePreview, RestoreRequest, RolloutAction, RolloutHistory,
-    RolloutResponse, RotateRequest, RouteList, SampleResponse, ScaleRequest, ScaleResponse, ScrapeTargets,
-    SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove,
-    Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation,
-    SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status, SyncResponse,
-    SyncStep, TaskCredentials, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
-    UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeRelease,
-    VolumeRemoval, Volumes,
+    Backups, BaseHistory, BaseRolloutResponse, BlockPage, BuildSecrets, BuildSecretsRequest, BuildSessionRequest,
+    CaStatus, CallerStatus, ClosureManifest, ClosurePeers, ClosureProgress, ClusterBackupKind, ClusterBackupStatus,
+    DeniedCalls, DeviceAuthorization, DialBack, Done, DrainReport, EndpointChanges, EndpointUpdate, EndpointWatch,
+    EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, ExportedRecoveryKey, FilePart, Forecast,
+    GitCertificate, GitCertificateRequest, GitCredential, GitUser, GitopsSourceRequest, GitopsSources, Heartbeat,
+    HeartbeatReply, History, HistoryBlocks, HostKeySeed, JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest,
+    JoinResponse, JoinTokenRequest, JoinTokens, LoginOptions, LoginRequest, LoginResponse, NetworkUpdate, NetworkWatch,
+    NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample, NodeSecrets, NodeStatus, NoteRequest,
+    NoteResponse, Operation, PackageProgress, PastGeneration, PlanReport, Reach, RebalanceLayout, RebalanceProblem,
+    RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop,
+    RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases, RenewRequest, RenewResponse, Replay,
+    Repositories, Repository, RepositoryChange, RepositoryCredentials, RestorePreview, RestoreRequest, RolloutAction,
+    RolloutHistory, RolloutResponse, RotateRequest, RouteList, SampleResponse, ScaleRequest, ScaleResponse,
+    ScrapeTargets, SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
+    ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
+    ServiceExplanation, SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status,
+    SyncResponse, SyncStep, TaskCredentials, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage,
+    UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
+    VolumeRelease, VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -392,6 +392,11 @@ operations! {
     IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).read_only();
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
     GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).read_only();
+    /// Issues the HTTPS certificate of a git endpoint.
+    IssueGitCertificate(GitCertificateRequest) -> GitCertificate =
+        post("git-certificate", "/v1/git/certificate", Server, Write).read_only();
+    /// Opens a session with a build on a node that is reserved for a team. The body's first line is JSON.
+    OpenBuildSession(BuildSessionRequest) -> Text = post("build", "/v1/git/build", Server, Session).read_only().duplex();
     /// Lists the GitOps sources.
     ListGitopsSources() -> GitopsSources = get("gitops", "/v1/gitops", Known, Read);
     /// Creates, updates or removes a GitOps source.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::blame::blame;
 use crate::declarations::Declarations;
 use crate::functions::mesh::complete_mesh;
+use crate::functions::namespace::isolate;
 use crate::functions::objective::attach_objectives;
 use crate::functions::secret::mark_generated_secrets;
 use crate::infrastructure::check_infrastructure;
@@ -115,6 +116,7 @@ pub(crate) fn evaluate_for(
 fn validate(session: &Session<'_>, root: &str) {
     session.declarations.borrow_mut().incomplete = session.diagnostics.borrow().iter().any(Diagnostic::is_error);
     attach_objectives(session);
+    isolate(session);
     complete_mesh(session);
     check_infrastructure(session);
     let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);

@@ -22,7 +22,7 @@ pub(crate) mod mesh;
 mod microvm;
 mod module;
 mod mount;
-mod namespace;
+pub(crate) mod namespace;
 mod network;
 pub(crate) mod objective;
 mod package;

@@ -1,7 +1,7 @@
 use std::io;
 
 use icefield_infra::Infrastructure;
-use icefield_spec::{Name, Spec, StackName};
+use icefield_spec::{Name, Quota, Spec, StackName};
 use serde::{Deserialize, Serialize};
 
 /// The context for evaluating a team's stack, which covers only part of a cluster.
@@ -27,10 +27,13 @@ impl TeamContext {
         Ok(Self { stack: stack.clone(), namespace, applied })
     }
 
-    /// True if the stack's namespace has that grant. An environment that does not exist yet will get its team's.
+    /// Returns the limits and grants of the stack's namespace.
+    pub fn quota(&self) -> Option<&Quota> {
+        self.applied.quota_of(self.namespace.as_str(), self.stack.team().as_str())
+    }
+
     pub(crate) fn may_run_host_processes(&self) -> bool {
-        let namespaces = &self.applied.namespaces;
-        namespaces.get(&self.namespace).or(namespaces.get(self.stack.team())).is_some_and(|quota| quota.host_processes)
+        self.quota().is_some_and(|quota| quota.host_processes)
     }
 
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.

@@ -31,7 +31,7 @@ pub use fleet::machine::{FleetNode, IMPLIED_LABELS, Machine, Node, Pool};
 pub use fleet::machine_facts::MachineFacts;
 pub use fleet::privilege::Privilege;
 pub use fleet::push_policy::PushPolicy;
-pub use fleet::quota::Quota;
+pub use fleet::quota::{Isolation, Quota};
 pub use fleet::systems::FleetSystems;
 pub use fleet::time_sync::{
     CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, TimeSync, clock_grade, is_interface,

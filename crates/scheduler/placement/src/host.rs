@@ -30,6 +30,8 @@ pub struct Host {
     pub unproven_drivers: BTreeSet<String>,
     /// The node's system type, such as `aarch64-linux`; `None` if unknown.
     pub system: Option<String>,
+    /// True if the machine is also a server of the cluster.
+    pub has_server: bool,
     /// The node's scheduling state.
     pub schedulability: Schedulability,
 }
@@ -69,6 +71,7 @@ impl Host {
             drivers: None,
             unproven_drivers: BTreeSet::new(),
             system: None,
+            has_server: false,
             schedulability: Schedulability::Ready,
         }
     }

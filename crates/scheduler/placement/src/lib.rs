@@ -14,6 +14,7 @@
 //! | lost, draining | all | such a node has no replicas, except that a lost one keeps those with [`Demand::survives_loss`] |
 //! | cordoned, suspect, full disk | arriving | such a node takes no further replicas |
 //! | taint | all | the service tolerates every taint of the node |
+//! | no server | all | the node is no server, if the namespace has `isolation = "vm"` |
 //! | driver, user | all | the node's agent has the driver, and allows the system user, that the service needs |
 //! | driver check | new ones | that driver has passed its self-test |
 //! | architecture | all | the images and closures exist for the node's system type |

@@ -16,6 +16,7 @@ mod fixed_port;
 mod layout;
 mod max_skew;
 mod min_domains;
+mod no_server;
 mod one_per_node;
 mod pin;
 mod prefer;
@@ -243,6 +244,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
     hard.extend(schedulability::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));
+    hard.extend(no_server::compile(group, &state.world).map(boxed));
     hard.extend(demand.driver.as_deref().map(driver::Driver::new).map(boxed));
     hard.extend(demand.driver.clone().map(driver_check::DriverCheck).map(boxed));
     hard.extend(demand.systems.clone().map(architecture::Architecture).map(boxed));

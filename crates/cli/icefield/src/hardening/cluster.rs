@@ -1,7 +1,7 @@
 //! Section 3: settings that an admin makes for the whole cluster.
 
 use icefield_api::{AuditEntry, CaStatus, JoinTokenStatus, Role, UserTokenStatus};
-use icefield_spec::{Millis, Spec, SystemUser, Timestamp, Unit};
+use icefield_spec::{Isolation, Millis, Spec, SystemUser, Timestamp, Unit};
 
 use super::{Finding, Outcome};
 use crate::commands::install::hosting::DEPLOYER;
@@ -43,7 +43,39 @@ pub(crate) fn check(facts: &ClusterFacts, now: Timestamp) -> Vec<Finding> {
         backups(facts, now),
         authorities(&facts.authorities, now),
         root_services(facts.spec.as_ref()),
+        trusted_teams(facts.spec.as_ref()),
+        isolation(facts.spec.as_ref()),
     ]
+}
+
+fn trusted_teams(spec: Option<&Spec>) -> Finding {
+    let namespaces = spec.into_iter().flat_map(|spec| &spec.namespaces).filter(|(_, quota)| quota.team.is_none());
+    let trusted = namespaces.filter_map(|(name, quota)| Some((name, quota.node_grants().next()?)));
+    Finding::new(
+        "3.7",
+        "No team is trusted with the nodes",
+        Outcome::Warn,
+        trusted
+            .map(|(name, grant)| format!("{name} has {grant}, so it can take the ports and requests of others"))
+            .collect(),
+        "remove the grant, or reserve nodes for that team",
+    )
+}
+
+/// States the level of each team, and fails for what still runs from before its namespace had VMs.
+fn isolation(spec: Option<&Spec>) -> Finding {
+    let has_vms = |namespace: &str| {
+        spec.and_then(|spec| spec.namespaces.get(namespace)).is_some_and(|quota| quota.isolation == Isolation::Vm)
+    };
+    let units = spec.into_iter().flat_map(Spec::units);
+    let outside = units.filter(|(name, unit)| name.namespace().is_some_and(has_vms) && unit.run.vm().is_none());
+    Finding::new(
+        "3.8",
+        "Namespaces with isolation = \"vm\", for untrusted code, run only VMs; others share a kernel, for teams of one organisation",
+        Outcome::Fail,
+        outside.map(|(name, _)| format!("{name} shares the kernel of its nodes")).collect(),
+        "deploy it again, or remove it",
+    )
 }
 
 fn token_expiry(tokens: &[UserTokenStatus]) -> Finding {
@@ -215,11 +247,12 @@ mod tests {
         let name = |text| Name::new(text).unwrap();
         let id = "abcdefg2".parse().unwrap();
         let mut spec = Spec::empty(name("shop"));
-        spec.namespaces.insert(name("bank"), Quota::default());
+        spec.namespaces.insert(name("bank"), Quota { host_network: true, ..Quota::default() });
+        spec.namespaces.insert(name("guest"), Quota { isolation: Isolation::Vm, ..Quota::default() });
         let run = Run::Exec { command: vec!["web".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20));
         unit.user = Some(SystemUser::root());
-        spec.services.insert(name("web").into(), Service::new(1, unit));
+        spec.services.insert("guest/web".parse().unwrap(), Service::new(1, unit));
         let bad = ClusterFacts {
             tokens: vec![UserTokenStatus {
                 ssh_keys: Default::default(),
@@ -246,7 +279,7 @@ mod tests {
         };
         let findings = check(&bad, NOW);
         let failed: Vec<&str> = findings.iter().filter(|one| one.outcome != Outcome::Pass).map(|one| one.id).collect();
-        assert_eq!(failed, ["3.1", "3.2", "3.3", "3.4", "3.6"]);
+        assert_eq!(failed, ["3.1", "3.2", "3.3", "3.4", "3.6", "3.7", "3.8"]);
         assert_eq!(findings[0].outcome, Outcome::Fail);
         assert_eq!(findings[3].details.len(), 2);
     }

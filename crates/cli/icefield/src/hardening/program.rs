@@ -37,6 +37,8 @@ pub(crate) enum Role {
     Server,
     Agent,
     Cache,
+    /// The network-facing process of a git endpoint.
+    GitListener,
 }
 
 impl Role {
@@ -45,6 +47,7 @@ impl Role {
             "server" => Some(Self::Server),
             "agent" => Some(Self::Agent),
             "cache" => Some(Self::Cache),
+            "git-listener" => Some(Self::GitListener),
             _ => None,
         }
     }
@@ -55,6 +58,7 @@ impl Role {
             Self::Server => "server",
             Self::Agent => "agent",
             Self::Cache => "cache",
+            Self::GitListener => "git-listener",
         }
     }
 }
@@ -86,8 +90,8 @@ impl Daemon {
         let mut arguments: Vec<String> = words.collect();
         let role = if is_icefield { arguments.iter().find_map(|word| Role::of(word)) } else { None };
         let Some(role) = role else { return Ok(None) };
-        // This option marks the programs of `icefield dev`, which only serve the developer's own machine.
-        if arguments.iter().any(|word| word == "--die-with-parent") {
+        // These options mark the programs of `icefield dev`, which only serve the developer's own machine.
+        if arguments.iter().any(|word| word == "--die-with-parent" || role == Role::GitListener && word == "--plain") {
             return Ok(None);
         }
         // On installed machines, these come from a drop-in of the unit.
@@ -137,7 +141,8 @@ impl Daemon {
 fn is_read_only(path: &Path, mounts: &[MountInfo]) -> bool {
     let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
     let innermost = containing.max_by_key(|mount| mount.mount_point.components().count());
-    innermost.is_some_and(|mount| mount.mount_options.contains_key("ro"))
+    // In a chroot there is none.
+    innermost.is_none_or(|mount| mount.mount_options.contains_key("ro"))
 }
 
 /// Returns the TCP addresses on which a process listens.

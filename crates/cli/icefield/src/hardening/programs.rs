@@ -19,7 +19,7 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     vec![
         Finding::new(
             "2.1",
-            "Servers and caches run unprivileged",
+            "Servers, caches and git listeners run unprivileged",
             Outcome::Warn,
             named(servers().filter(|program| program.privileged).collect(), "has privileges"),
             "CapabilityBoundingSet= in its unit, or User= if the data directory belongs to that user",
@@ -33,7 +33,7 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
         ),
         Finding::new(
             "2.3",
-            "Servers and caches run in a sandbox",
+            "Servers, caches and git listeners run in a sandbox",
             Outcome::Warn,
             named(
                 servers().filter(|program| !(program.no_new_privileges && program.system_is_read_only)).collect(),
@@ -62,7 +62,23 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
             ),
             "icefield server … --audit-to SINK",
         ),
+        unknown_servers(programs),
     ]
+}
+
+/// The scheduler knows a server's node only by its name.
+fn unknown_servers(programs: &[Daemon]) -> Finding {
+    let names =
+        |role, option| programs.iter().filter(move |one| one.role == role).flat_map(move |one| one.option(option));
+    let servers: Vec<&str> = names(Role::Server, "--name").collect();
+    let unknown = names(Role::Agent, "--node").filter(|node| !servers.is_empty() && !servers.contains(node));
+    Finding::new(
+        "2.7",
+        "A node on a server has the server's name",
+        Outcome::Warn,
+        unknown.map(|node| format!("namespaces with isolation = \"vm\" can run on {node}, beside a server")).collect(),
+        "give both one name, or the node a taint",
+    )
 }
 
 fn allows_root(program: &Daemon) -> bool {
@@ -97,10 +113,11 @@ mod tests {
             dumps_core: true,
             no_new_privileges: false,
             listens: ["0.0.0.0:7700".parse().unwrap()].into(),
-            arguments: vec!["server".into()],
+            arguments: ["server", "--name", "s1"].map(Into::into).into(),
             ..good.clone()
         };
-        let open = Daemon::sample(Role::Agent, &["agent", "--allow-user", "postgres", "--allow-user=root"]);
+        let open =
+            Daemon::sample(Role::Agent, &["agent", "--node", "n1", "--allow-user", "postgres", "--allow-user=root"]);
         let findings = check(&[good.clone(), bare.clone(), open]);
         assert!(findings.iter().all(|one| one.outcome != Outcome::Pass && one.details.len() == 1), "{findings:?}");
         let agent = Daemon {

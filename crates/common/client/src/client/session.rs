@@ -6,14 +6,15 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use icefield_api::operations::OpenSession;
-use icefield_api::{SessionEnd, SessionRequest, WindowSize};
+use icefield_api::operations::{OpenBuildSession, OpenSession};
+use icefield_api::{BuildSessionRequest, SessionEnd, SessionRequest, TypedOperation, WindowSize};
 use icefield_spec::{ReplicaIndex, ServiceName};
 use reqwest::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio_util::io::{ReaderStream, StreamReader};
 
+use super::request::Call;
 use super::{Client, ClientError};
 
 /// A session with a running replica: a connection to the agent of its node, through a server.
@@ -44,7 +45,16 @@ impl Client {
         index: ReplicaIndex,
         request: &SessionRequest,
     ) -> Result<Session, ClientError> {
-        let call = self.prepare(OpenSession, [service, &index], request)?.timeout(None).with_stream();
+        self.open_session(self.prepare(OpenSession, [service, &index], request)?).await
+    }
+
+    /// Opens a session with a build on a node.
+    pub async fn build_session(&self, request: &BuildSessionRequest) -> Result<Session, ClientError> {
+        self.open_session(self.prepare(OpenBuildSession, [], request)?).await
+    }
+
+    async fn open_session<O: TypedOperation>(&self, call: Call<O>) -> Result<Session, ClientError> {
+        let call = call.timeout(None).with_stream();
         let opened = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
         let (response, server) = opened.map_err(|attempt| attempt.error)?;
         let foreign = |reason: String| ClientError::InvalidResponse { server, reason };

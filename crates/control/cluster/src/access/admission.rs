@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
-use icefield_spec::{Bytes, Millis, Name, Quota, Rules, Run, Service, ServiceName, Spec, Unit, Volume, VolumeSource};
+use icefield_spec::{
+    Bytes, Isolation, Millis, Name, Quota, Rules, Run, Service, ServiceName, Spec, Unit, Volume, VolumeSource,
+};
 
 use super::budget::exceeded_budgets;
 use crate::State;
@@ -15,7 +17,14 @@ const MAX_SHUTDOWN: Millis = Millis::new(360_000);
 /// The response to send, which says what the spec affects.
 pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
     if namespaces.is_empty() {
-        return Ok(());
+        // An operator may deploy a repository whose files it has not written.
+        let details = outside_vms(state.spec.as_deref(), spec);
+        let message = "the spec breaks the isolation of a namespace".to_owned();
+        return if details.is_empty() {
+            Ok(())
+        } else {
+            Err(ErrorBody { code: ErrorCode::InvalidSpec, message, details })
+        };
     }
     let details = violations(state, spec, &state.with_environments(namespaces.clone(), None));
     if details.is_empty() {
@@ -121,6 +130,24 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     found
 }
 
+/// Lists the new and changed units that lack the VM which their namespace requires.
+fn outside_vms(before: Option<&Spec>, after: &Spec) -> Vec<String> {
+    let known = |name: &ServiceName| {
+        let before = before?;
+        before.services.get(name).map(|service| &service.unit).or(before.jobs.get(name).map(|job| &job.unit))
+    };
+    let check = |(name, unit): (&ServiceName, &Unit)| {
+        let what = missing_vm(after.namespaces.get(name.namespace()?)?, unit)?;
+        (!known(name).is_some_and(|known| is_same_unit(known, unit))).then(|| format!("{name} {what}"))
+    };
+    after.units().filter_map(check).collect()
+}
+
+fn missing_vm(quota: &Quota, unit: &Unit) -> Option<&'static str> {
+    (quota.isolation == Isolation::Vm && unit.run.vm().is_none())
+        .then_some("is not a VM, but its namespace has isolation = \"vm\"; deploy it as a container() or a microvm()")
+}
+
 /// Returns a violation if `namespace` would have far more replicas than can ever be placed: trying to schedule them keeps the leader busy.
 fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> Option<String> {
     /// The maximum number of replicas in a namespace without a replica quota.
@@ -179,6 +206,9 @@ fn quota_of(spec: &Spec, name: &ServiceName) -> Quota {
 
 /// Lists the ways in which the processes of `unit` would leave the sandbox without a grant.
 fn missing_host_grants(quota: &Quota, unit: &Unit) -> Vec<String> {
+    if let Some(what) = missing_vm(quota, unit) {
+        return vec![what.to_owned()];
+    }
     let mut missing = Vec::new();
     if let Some(privilege) = unit.privileges().first()
         && !quota.privileged
@@ -307,6 +337,25 @@ mod tests {
                 let missing = found(quota, unit);
                 assert_eq!(missing.len(), usize::from(granted != needed), "{granted}: {missing:?}");
                 assert!(missing.iter().all(|reason| reason.contains(needed)), "{missing:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn nobody_adds_anything_but_vms_to_an_untrusted_namespace() {
+        let state = Sample::with(&["n1"], &declared(&[])).state;
+        let mut spec = declared(&[]);
+        spec.namespaces.insert(name("shop"), Quota { isolation: Isolation::Vm, ..Quota::default() });
+        for author in [BTreeSet::new(), [name("shop")].into()] {
+            let mut check = |run| {
+                spec.services.get_mut("shop/web").unwrap().unit.run = run;
+                check_admission(&state, &spec, &author).map_err(|refusal| refusal.details.join("\n"))
+            };
+            let container = Container::new(Image::Registry("a".into()));
+            // "shop/api" is a host process from before.
+            check(Run::Container(Container { vm: Some(Default::default()), ..container.clone() }.into())).unwrap();
+            for run in [Run::Container(container.into()), Run::Exec { command: vec!["other".into()] }] {
+                assert!(check(run).unwrap_err().contains("shop/web is not a VM"));
             }
         }
     }

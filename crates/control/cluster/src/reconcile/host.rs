@@ -53,6 +53,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     // Nothing that is built for one architecture runs on a node that has another one than it declares.
     let is_mismatch = architecture_mismatch(node.machine, &record.info).is_some();
     host.system = Some(if is_mismatch { "" } else { node.machine.actual_system(&record.info.system) }.to_owned());
+    host.has_server = state.is_server(&node.name);
     host.schedulability = schedulability(state, &node.name, record);
     let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));

@@ -50,6 +50,7 @@ struct NodeInputs {
     risk: Option<RiskLevel>,
     clock_error: Option<icefield_spec::Nanos>,
     reserved: Size,
+    has_server: bool,
 }
 
 /// The facts that a service's demands were made from, besides its spec and the placement.
@@ -90,6 +91,7 @@ impl NodeInputs {
             risk: state.avoided_risk_level(node),
             clock_error: record.clock.and_then(|_| state.clock_error(node)),
             reserved: state.reservations.on(node),
+            has_server: state.is_server(node),
         })
     }
 }

@@ -11,6 +11,7 @@ mod backups;
 mod bases;
 mod batches;
 mod budget;
+mod builders;
 mod changed_nodes;
 mod clocks;
 mod conditions;
@@ -58,6 +59,7 @@ mod volumes;
 
 pub use backups::plan_restore;
 pub use budget::check_stop;
+pub use builders::{NoBuilder, choose_builder};
 pub use config::Config;
 pub use displaced::Displaced;
 pub use forecasts::Forecasts;

@@ -8,7 +8,9 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use icefield_api::{Alive, EndpointUpdate, FilePart, Operation, SessionRequest, Text, TypedOperation};
+use icefield_api::{
+    Alive, BuildSessionRequest, EndpointUpdate, FilePart, Operation, SessionRequest, Text, TypedOperation,
+};
 use icefield_cluster::EncodedEndpointUpdate;
 
 use super::app::App;
@@ -61,6 +63,7 @@ impl Reads<()> for Uri {}
 impl Reads<()> for Sender {}
 impl Reads<()> for Write {}
 impl Reads<SessionRequest> for Body {}
+impl Reads<BuildSessionRequest> for Body {}
 impl Reads<Alive> for Body {}
 impl Reads<FilePart> for Bytes {}
 impl Reads<()> for Request {}

@@ -136,6 +136,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(ChangeRepository, git::change),
         route(IdentifyGitUser, git::identify),
         route(GetHostKeySeed, git::host_key),
+        route(IssueGitCertificate, git::certificate),
+        route(OpenBuildSession, sessions::open_build),
         route(ListGitopsSources, git::sources),
         route(SetGitopsSource, git::set_gitops_source),
         route(StepSync, git::step_sync),

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,17 +13,17 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use icefield_api::operations::StepSync;
-use icefield_api::{GitCredential, SyncStep};
+use icefield_api::GitCredential;
 use icefield_cache::MAX_PACKAGE_SIZE;
-use icefield_client::ClientError;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_spec::Revision;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio::process::ChildStdin;
+use tokio::net::unix::pipe;
 
-use super::{Endpoint, MAX_CONNECTIONS};
+use super::MAX_CONNECTIONS;
+use super::listener::{self, PipedSession};
+use super::socket::{self, Refusal};
 use crate::{GitPhase, GitRequest, GitService, Task};
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -44,26 +43,24 @@ const LIMITS: Limits = Limits {
 };
 
 /// Serves HTTP until the future is dropped.
-pub async fn serve_https(endpoint: Arc<Endpoint>, listener: TcpListener, security: Security) {
-    icefield_listen::serve(listener, security, LIMITS, Arc::new(GitHost(endpoint)), std::future::pending()).await;
+pub(super) async fn serve(listener: TcpListener, security: Security) {
+    icefield_listen::serve(listener, security, LIMITS, Arc::new(GitHost), std::future::pending()).await;
 }
 
-struct GitHost(Arc<Endpoint>);
+struct GitHost;
 
 impl Host for GitHost {
     type Body = UnsyncBoxBody<Bytes, io::Error>;
 
     fn accept(&self, NewClient { slot, .. }: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
-        let endpoint = Arc::clone(&self.0);
         Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<HttpResponse, Infallible>> {
-            let endpoint = Arc::clone(&endpoint);
             let slot = Arc::clone(&slot);
-            Box::pin(async move { Ok(handle(&endpoint, &slot, request).await) })
+            Box::pin(async move { Ok(handle(&slot, request).await) })
         }))
     }
 }
 
-async fn handle(endpoint: &Endpoint, slot: &Arc<ConnectionSlot>, request: Request<Incoming>) -> HttpResponse {
+async fn handle(slot: &Arc<ConnectionSlot>, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let hook = head
         .uri
@@ -73,10 +70,10 @@ async fn handle(endpoint: &Endpoint, slot: &Arc<ConnectionSlot>, request: Reques
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
         // Discard the webhook payload: the next fetch finds the changes anyway.
         forward_body(body, None, 32 << 20).await;
-        return match endpoint.client().call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
+        return match listener::request(socket::Request::Wake(Revision::of(secret)), []).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
-            Err(ClientError::Rejected(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
-            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
+            Err(Refusal::Unknown(message)) => text(StatusCode::NOT_FOUND, &message),
+            Err(refusal) => text(StatusCode::SERVICE_UNAVAILABLE, &refusal.to_string()),
         };
     }
     if head.uri.path().ends_with("/info/lfs/objects/batch") {
@@ -91,41 +88,37 @@ async fn handle(endpoint: &Endpoint, slot: &Arc<ConnectionSlot>, request: Reques
             "not found; this endpoint serves `git push` and `git fetch` for /NAMESPACE or /NAMESPACE/NAME",
         );
     };
-    let identified = match token(&head.headers) {
-        Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
-        None => Ok(None),
+    let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
+    let kind = format!("application/x-{}-{part}", request.service.name());
+    let started = match token(&head.headers) {
+        Some(token) => PipedSession::start(GitCredential::Token(token.into()), Task::Git(request)).await,
+        None => Err(Refusal::Unknown(String::new())),
     };
-    let principal = match identified {
-        Ok(Some(principal)) => principal,
-        Ok(None) => {
+    let PipedSession { accepted, input, output, mut errors } = match started {
+        Ok(session) => session,
+        Err(Refusal::Unknown(_)) => {
             let mut response =
                 text(StatusCode::UNAUTHORIZED, "authentication required: use your cluster token as the password");
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
             return response;
         }
-        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
+        Err(Refusal::NotStarted(reason)) => return text(StatusCode::TOO_MANY_REQUESTS, &reason),
+        Err(refusal @ Refusal::Unreachable) => return text(StatusCode::SERVICE_UNAVAILABLE, &refusal.to_string()),
     };
     // If all authenticated slots are taken, the connection stays in its unauthenticated slot and soon times out.
-    let _ = slot.authenticate(Some(principal.name().as_ref().map_or("", |name| name.as_str())));
-    let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
-    let kind = format!("application/x-{}-{part}", request.service.name());
-    let mut session =
-        match endpoint.start(&principal, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
-            Ok(session) => session,
-            Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, &error.to_string()),
-        };
-    let input = session.child.stdin.take();
-    let output = session.child.stdout.take();
-    let received = tokio::spawn(forward_body(body, input, 2 * MAX_PACKAGE_SIZE as usize));
+    let _ = slot.authenticate(Some(&accepted.user));
+    let received = tokio::spawn(forward_body(body, Some(input), 2 * MAX_PACKAGE_SIZE as usize));
     let busy = slot.busy();
     tokio::spawn(async move {
-        session.wait().await;
+        // HTTP has no stream for them, and the session must not block.
+        let _ = tokio::io::copy(&mut errors, &mut tokio::io::sink()).await;
+        accepted.wait().await;
         drop(busy);
     });
     // Finish the response only after the request, because git shows no status report if its upload is interrupted.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
         let mut buffer = BytesMut::with_capacity(64 << 10);
-        if output.as_mut()?.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
+        if output.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
             return Some((Ok(Frame::data(buffer.freeze())), (output, received)));
         }
         drop(received.await);
@@ -138,7 +131,7 @@ async fn handle(endpoint: &Endpoint, slot: &Arc<ConnectionSlot>, request: Reques
 }
 
 /// Forwards at most `max_size` bytes of a body to a session, and discards what the session no longer reads.
-async fn forward_body(body: Incoming, mut input: Option<ChildStdin>, max_size: usize) {
+async fn forward_body(body: Incoming, mut input: Option<pipe::Sender>, max_size: usize) {
     let mut body = Limited::new(body, max_size);
     while let Ok(Some(Ok(frame))) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
         if let (Some(data), Some(pipe)) = (frame.data_ref(), &mut input) {

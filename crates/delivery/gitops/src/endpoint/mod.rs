@@ -1,6 +1,9 @@
-//! The transports. Each authenticates the client, spawns a session, and proxies bytes between the two.
+//! The endpoint spawns sessions, and its unprivileged [`Listener`] proxies bytes between them and the clients.
+//!
+//! `ssh` and `https` run in the listener, and reach the endpoint through `socket`.
 
 mod https;
+mod listener;
 mod rounds;
 mod socket;
 mod ssh;
@@ -21,10 +24,9 @@ use icefield_spec::Name;
 use parking_lot::Mutex;
 use tokio::process::{Child, Command};
 
-pub use self::https::serve_https;
+pub use self::listener::Listener;
 pub use self::rounds::run_sync_loop;
 pub use self::socket::{call_socket, serve_socket};
-pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
 use crate::{Directories, SessionRequest, Task};
 

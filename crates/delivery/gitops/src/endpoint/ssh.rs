@@ -1,59 +1,36 @@
 //! The built-in SSH server. It supports public key authentication and commands, and rejects PTYs, forwarding and subsystems.
 
 use std::net::Shutdown;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_api::operations::GetHostKeySeed;
-use icefield_api::{GitCredential, SshKey};
-use icefield_client::{Client, ClientError};
+use icefield_api::{GitCredential, SecretValue, SshKey};
 use icefield_listen::{ConnectionSlot, Pool};
-use icefield_spec::Name;
 use parking_lot::Mutex;
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{HashAlg, PrivateKey, PublicKey};
 use russh::server::{Auth, ChannelOpenHandle, Config, Handler, Msg, PublicKeyOffer, Session, VerifiedPublicKey};
 use russh::{Channel, ChannelId, ChannelMsg, ChannelReadHalf, MethodKind, Pty};
 use tokio::io::AsyncWriteExt as _;
+use tokio::net::unix::pipe;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::ChildStdin;
 
-use super::{Endpoint, MAX_CONNECTIONS, Principal};
+use super::MAX_CONNECTIONS;
+use super::listener::{self, PipedSession};
+use super::socket::{Refusal, Request};
 use crate::Task;
 
 /// The authentication timeout, and the idle timeout of a connection with no running command.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The SSH host key of an endpoint.
-#[derive(Debug)]
-pub struct HostKey(PrivateKey);
-
-impl HostKey {
-    /// Derives a key from a secret.
-    pub fn derive(secret: &[u8]) -> Self {
-        Self(Ed25519Keypair::from_seed(&blake3::derive_key("icefield 2026 host key of git endpoints", secret)).into())
-    }
-
-    /// Returns the host key shared by all endpoints of a cluster.
-    ///
-    /// # Errors
-    /// The cluster is unreachable.
-    pub async fn of_cluster(client: &Client) -> Result<Self, ClientError> {
-        Ok(Self::derive(client.call(GetHostKeySeed, [], &()).await?.seed.reveal()))
-    }
-
-    /// Returns the fingerprint that `ssh` shows at the first connection.
-    pub fn fingerprint(&self) -> String {
-        self.0.fingerprint(HashAlg::Sha256).to_string()
-    }
-}
-
-/// Serves SSH until the future is dropped.
-pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: HostKey) {
+/// Serves SSH until the future is dropped. The host key is derived from `secret`.
+pub(super) async fn serve(listener: TcpListener, secret: SecretValue) {
+    let seed = blake3::derive_key("icefield 2026 host key of git endpoints", secret.reveal());
+    let key = PrivateKey::from(Ed25519Keypair::from_seed(&seed));
+    tracing::info!("serving SSH with the host key {}", key.fingerprint(HashAlg::Sha256));
     let mut config = Config::default();
-    config.keys = vec![key.0];
+    config.keys = vec![key];
     config.methods = [MethodKind::PublicKey][..].into();
     // Every client first probes for authentication methods, and many try several keys. Keys cannot be brute-forced, so a delay protects
     // nothing.
@@ -72,12 +49,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
         let (stream, from) = icefield_listen::accept(&listener, &pool).await;
         let slot = pool.admit(from.ip());
         let config = Arc::clone(&config);
-        let connection = Connection {
-            endpoint: Arc::clone(&endpoint),
-            slot: Arc::clone(&slot),
-            key: None,
-            activity: Arc::default(),
-        };
+        let connection = Connection { slot: Arc::clone(&slot), key: None, activity: Arc::default() };
         let task = tokio::spawn(async move {
             if let Err(error) = serve_connection(config, stream, connection).await {
                 tracing::debug!(%from, %error, "SSH connection failed");
@@ -138,22 +110,21 @@ impl Activity {
 }
 
 struct Connection {
-    endpoint: Arc<Endpoint>,
     slot: Arc<ConnectionSlot>,
     /// The client's key, once it has authenticated.
     key: Option<SshKey>,
     activity: Arc<Activity>,
 }
 
-impl Connection {
-    async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Principal)> {
-        let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
-        match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
-            Ok(principal) => Some((key, principal?)),
-            Err(error) => {
-                tracing::warn!(%error, "rejecting SSH key: cannot look up its owner");
-                None
-            }
+/// Returns a key with the name of its user; `None` if it is unknown.
+async fn owner(key: &PublicKey) -> Option<(SshKey, String)> {
+    let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
+    match listener::request(Request::Identify(GitCredential::SshKey(key.clone())), []).await {
+        Ok(accepted) => Some((key, accepted.user)),
+        Err(Refusal::Unknown(_)) => None,
+        Err(error) => {
+            tracing::warn!(throttled = true, %error, "rejecting SSH key: cannot look up its owner");
+            None
         }
     }
 }
@@ -162,13 +133,12 @@ impl Handler for Connection {
     type Error = russh::Error;
 
     async fn auth_publickey_offered(&mut self, _: &str, offer: PublicKeyOffer<'_>) -> Result<Auth, Self::Error> {
-        Ok(if self.owner(offer.public_key).await.is_some() { Auth::Accept } else { Auth::reject() })
+        Ok(if owner(offer.public_key).await.is_some() { Auth::Accept } else { Auth::reject() })
     }
 
     async fn auth_publickey(&mut self, _: &str, proven: VerifiedPublicKey<'_>) -> Result<Auth, Self::Error> {
-        let Some((key, principal)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
-        let user = principal.name();
-        if self.slot.authenticate(Some(user.as_ref().map_or("", Name::as_str))).is_err() {
+        let Some((key, user)) = owner(proven.public_key).await else { return Ok(Auth::reject()) };
+        if self.slot.authenticate(Some(&user)).is_err() {
             tracing::warn!(throttled = true, "rejecting SSH key: too many authenticated connections");
             return Ok(Auth::reject());
         }
@@ -183,9 +153,8 @@ impl Handler for Connection {
         _: &mut Session,
     ) -> Result<(), Self::Error> {
         if let Some(key) = &self.key {
-            let endpoint = Arc::clone(&self.endpoint);
             let slot = Arc::clone(&self.slot);
-            tokio::spawn(handle_channel(endpoint, key.clone(), channel, slot, Arc::clone(&self.activity)));
+            tokio::spawn(handle_channel(key.clone(), channel, slot, Arc::clone(&self.activity)));
             reply.accept().await;
         }
         Ok(())
@@ -225,13 +194,7 @@ impl Handler for Connection {
 }
 
 /// Waits for the command of a channel, and runs it in a session.
-async fn handle_channel(
-    endpoint: Arc<Endpoint>,
-    key: SshKey,
-    channel: Channel<Msg>,
-    slot: Arc<ConnectionSlot>,
-    activity: Arc<Activity>,
-) {
+async fn handle_channel(key: SshKey, channel: Channel<Msg>, slot: Arc<ConnectionSlot>, activity: Arc<Activity>) {
     let (mut from_client, to_client) = channel.split();
     let mut version_2 = false;
     let line = loop {
@@ -248,25 +211,16 @@ async fn handle_channel(
     activity.change(1);
     let busy = slot.busy();
     // Authenticate again: the key or the user's permissions may have been revoked since the connection opened.
-    let started = match endpoint.identify(GitCredential::SshKey(key)).await {
-        Ok(Some(principal)) => {
-            endpoint.start(&principal, Task::from_ssh_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
-        }
-        Ok(None) => Err(std::io::Error::other("this key is no longer valid")),
-        Err(error) => Err(std::io::Error::other(error)),
-    };
+    let started = PipedSession::start(GitCredential::SshKey(key), Task::from_ssh_command(&line, version_2)).await;
     let code = match started {
-        Ok(mut session) => {
-            let input = session.child.stdin.take();
-            if let Some((output, errors)) = session.child.stdout.take().zip(session.child.stderr.take()) {
-                // Either way the pipes are closed, which tells the session that its client has disconnected.
-                tokio::select! {
-                    _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
-                    () = forward_input(&mut from_client, input) => {}
-                }
+        Ok(PipedSession { accepted, input, output, errors }) => {
+            // Either way the pipes are closed, which tells the session that its client has disconnected.
+            tokio::select! {
+                _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
+                () = forward_input(&mut from_client, Some(input)) => {}
             }
             drop(from_client);
-            session.wait().await
+            accepted.wait().await
         }
         Err(error) => {
             // Only sessions are limited in number, and the client may never read this.
@@ -281,7 +235,7 @@ async fn handle_channel(
 }
 
 /// Passes the client's bytes to a session until the channel is closed. Those that the session no longer reads are dropped.
-async fn forward_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
+async fn forward_input(from_client: &mut ChannelReadHalf, mut input: Option<pipe::Sender>) {
     loop {
         match (from_client.wait().await, &mut input) {
             (None | Some(ChannelMsg::Close), _) => return,

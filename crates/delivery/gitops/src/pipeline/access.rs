@@ -7,7 +7,7 @@ use icefield_api::operations::GetCaller;
 use icefield_command::CommandError;
 use icefield_command::client::{NO_WAIT, applied_spec};
 use icefield_datapath::{BuildAccess, Netlink, NodeAddresses};
-use icefield_spec::{Run, StackName};
+use icefield_spec::{Isolation, Name, Quota, Run, StackName};
 use reqwest::Url;
 
 use super::Pipeline;
@@ -15,18 +15,19 @@ use crate::Network;
 
 impl Pipeline<'_> {
     /// Returns the destinations that the deploying user's builds of `stack` may reach. A cluster-wide deployer could run the same code
-    /// on the nodes, so only other users are held to the team's policy.
+    /// on the nodes, so it is held to the team's policy only if that distrusts the code.
     pub(super) fn build_access(&self, stack: Option<&StackName>) -> Result<BuildAccess, CommandError> {
         let Self { session, client, .. } = self;
-        if self.build_settings.sandbox.network != Network::Outside
-            || session.wait(client.call(GetCaller, [], &()))?.namespaces.is_empty()
+        let Some(stack) = stack else { return Ok(BuildAccess::Operator) };
+        let spec = session.wait(applied_spec(client))?;
+        let quota = spec.quota_of(stack.namespace().as_ref().map_or("", Name::as_str), stack.team().as_str());
+        let Quota { egress, isolation, .. } = quota.cloned().unwrap_or_default();
+        if isolation != Isolation::Vm
+            && (self.build_settings.sandbox.network != Network::Outside
+                || session.wait(client.call(GetCaller, [], &()))?.namespaces.is_empty())
         {
             return Ok(BuildAccess::Operator);
         }
-        let spec = session.wait(applied_spec(client))?;
-        let egress =
-            stack.and_then(|stack| Some(spec.egress_of(stack.namespace().ok()?.as_str(), stack.team().as_str())));
-        let egress = egress.unwrap_or_default();
 
         let own = Netlink::open().and_then(|netlink| netlink.ipv4_addresses());
         let own = own.map_err(|error| CommandError::caused_by("cannot list the server's addresses", &error))?;

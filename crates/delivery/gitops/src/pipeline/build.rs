@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
-use std::io::{BufRead as _, BufReader, Read};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use icefield_api::operations::{GetBuildSecrets, GetCaller};
@@ -16,17 +16,22 @@ use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
 use icefield_compose::propose::Exposure;
+use icefield_datapath::BuildAccess;
 use icefield_lang::TeamContext;
 use icefield_nix::{Nix, NixConfig};
-use icefield_spec::{Dockerfile, Image, ImageReference, Name, SecretName, Spec, StackName, StorePath};
+use icefield_spec::{Dockerfile, Image, ImageReference, Isolation, Name, SecretName, Spec, StackName, StorePath};
 
-use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, EvaluationInput, VARIABLES, units};
+use super::worker::{
+    BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, EvaluationInput, VARIABLES, runs_programs, units,
+};
 use super::{Pipeline, open_packages};
 use crate::checkout::Checkout;
-use crate::{Directories, Sandbox};
+use crate::{Sandbox, SandboxSettings};
 
 /// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
+
+pub(super) const BUILD_FAILED: &str = "the build failed";
 
 /// The stack to deploy a commit as, and the inputs of its evaluation.
 pub(super) struct Commit<'a> {
@@ -67,6 +72,7 @@ impl Pipeline<'_> {
         let mut job = BuildJob { directory: commit.directory.to_owned(), policy, step };
         self.check_out(checkout, &job)?;
         let namespace = team.as_ref().map(|team| team.namespace.clone());
+        let quota = team.as_ref().and_then(|team| team.quota().cloned()).unwrap_or_default();
         job.step = BuildStep::Evaluate(EvaluationInput {
             team,
             secrets: self.secret_names(namespace.as_ref())?,
@@ -89,17 +95,21 @@ impl Pipeline<'_> {
             };
             let secrets = self.build_secrets(namespaces, &response.secrets)?;
             let stack = commit.stack.map(ToString::to_string).unwrap_or_default();
+            let is_untrusted = quota.isolation == Isolation::Vm && runs_programs(&response.spec);
             job.step = BuildStep::Build { spec: Box::new(response.spec), logins, systems, pins, secrets, stack };
             let team = commit.stack.map(StackName::team);
-            let waiting = || (self.notify)("… waiting for other builds on this server");
-            // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
-            let lock = Directories::team_lock(team.map_or("", Name::as_str));
-            let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
-            let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
-            let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
-            session.directories.evict_builds();
+            if let BuildAccess::Team { .. } = checkout.fetcher.access {
+                job.policy.build_memory = job.policy.build_memory.min(quota.memory.unwrap_or(job.policy.build_memory));
+            }
             scratch = session.new_path("scratch");
-            response = self.run(&job, checkout, &session.directories.builds(team)?, &scratch)?;
+            response = match team {
+                Some(team) if is_untrusted => self.build_remotely(team, job, checkout, &scratch)?,
+                _ => {
+                    let waiting = || (self.notify)("… waiting for other builds on this server");
+                    let _locks = session.directories.lock_builder(team, &session.stop, waiting)?;
+                    self.run(&job, checkout, &session.directories.builds(team)?, &scratch)?
+                }
+            };
         }
         let BuildResponse { spec, packages, .. } = response;
         // This drops all bases, because their systems would be imported without verification.
@@ -199,7 +209,9 @@ impl Pipeline<'_> {
         scratch: &Path,
     ) -> Result<BuildResponse, CommandError> {
         let packages = open_packages(&self.session.packages())?;
-        self.run_worker(job, checkout, work, scratch, |output| receive(output, &packages, job.policy.build_disk.get()))
+        self.run_worker(job, checkout, work, scratch, |output| {
+            receive(&mut BufReader::new(output.take(job.policy.build_disk.get())), &packages)
+        })
     }
 
     /// Runs a job in a sandbox. `read` parses its response.
@@ -212,12 +224,9 @@ impl Pipeline<'_> {
         read: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send,
     ) -> Result<T, CommandError> {
         let (build, readable) = self.build_settings.build.in_sandbox();
-        let mut settings = self.build_settings.sandbox.clone();
-        settings.readable.extend(readable);
-        settings.variables.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
         let is_online = matches!(job.step, BuildStep::Build { .. });
         let sandbox = Sandbox {
-            settings: &settings,
+            settings: &worker_settings(&self.build_settings.sandbox, readable),
             policy: &job.policy,
             access: is_online.then_some(checkout.fetcher.access),
             source: checkout.root(),
@@ -225,18 +234,9 @@ impl Pipeline<'_> {
             scratch,
             stop: &self.session.stop,
         };
-        let mut command: Vec<OsString> = [Sandbox::PROGRAM, "git", "build"].map(Into::into).into();
-        command.extend(build.arguments());
         let input = serde_json::to_vec(job).map_err(io::Error::other)?;
-        match sandbox.run(&command, &input, self.notify, read)? {
-            (Ok(response), true) => Ok(response),
-            // The worker also exits with an error if its response is not fully read.
-            (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                Err(CommandError::caused_by("invalid build result", &error))
-            }
-            _ if is_online => Err(CommandError::new("the build failed")),
-            _ => Err(CommandError::new("cannot evaluate the config")),
-        }
+        let outcome = sandbox.run(&worker_command(build.arguments()), &input, self.notify, read)?;
+        worker_result(outcome, if is_online { BUILD_FAILED } else { "cannot evaluate the config" })
     }
 
     /// Verifies the closures that a sandbox exported to `from`, and publishes them for nodes.
@@ -284,6 +284,30 @@ impl Pipeline<'_> {
     }
 }
 
+/// Returns the settings of a worker's sandbox, which also sees the files `readable`.
+pub(super) fn worker_settings(of_machine: &SandboxSettings, readable: Vec<PathBuf>) -> SandboxSettings {
+    let mut settings = of_machine.clone();
+    settings.readable.extend(readable);
+    settings.variables.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
+    settings
+}
+
+pub(super) fn worker_command(build_arguments: Vec<OsString>) -> Vec<OsString> {
+    [[Sandbox::PROGRAM, "git", "build"].map(Into::into).into(), build_arguments].concat()
+}
+
+/// Combines a worker's parsed response with whether it has succeeded. `failure` is the error for a worker that has explained its own.
+pub(super) fn worker_result<T>(outcome: (io::Result<T>, bool), failure: &str) -> Result<T, CommandError> {
+    match outcome {
+        (Ok(response), true) => Ok(response),
+        // The worker also exits with an error if its response is not fully read.
+        (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
+            Err(CommandError::caused_by("invalid build result", &error))
+        }
+        _ => Err(CommandError::new(failure)),
+    }
+}
+
 /// Returns the registry credentials that a spec's images need.
 fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     let mut wanted = Vec::new();
@@ -301,9 +325,8 @@ fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     wanted
 }
 
-/// Reads a worker's response, and stores its packages, up to `most` bytes in total. Each is verified against its content hash.
-fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
-    let mut output = BufReader::new(output.take(most));
+/// Reads a worker's response, and stores its packages. Each is verified against its content hash.
+pub(super) fn receive(output: &mut impl BufRead, packages: &Packages) -> io::Result<BuildResponse> {
     let mut line = String::new();
     if output.by_ref().take(MAX_SPEC_SIZE).read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -4,6 +4,7 @@ mod access;
 mod build;
 mod deploy;
 mod recommended;
+mod remote_build;
 mod rollout;
 mod sync;
 mod urls;
@@ -18,6 +19,7 @@ use icefield_client::Client;
 use icefield_command::CommandError;
 
 pub use self::deploy::{push, rollback, unknown_stack};
+pub use self::remote_build::run_remote_build;
 pub use self::rollout::addresses;
 pub use self::sync::sync;
 pub use self::urls::{describe_route, routes_of};

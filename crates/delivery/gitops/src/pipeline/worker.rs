@@ -17,7 +17,7 @@ use icefield_compose::propose::{Destination, Exposure, Proposal, Push, propose};
 use icefield_lang::{Limits, Request, TeamContext, evaluate_isolated};
 use icefield_nix::{Nix, is_needed};
 use icefield_spec::{
-    Base, Name, NixModule, Package, PushPolicy, Run, SecretName, ServiceName, Spec, StorePath, Unit, Vmm,
+    Base, Image, Name, NixModule, Package, PushPolicy, Run, SecretName, ServiceName, Spec, StorePath, Unit, Vmm,
 };
 use serde::{Deserialize, Serialize};
 
@@ -192,10 +192,7 @@ fn evaluate(
         return evaluator.evaluate(directory, None, variables, team);
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    // The namespace of a new branch does not exist yet, and will inherit the team's quota.
-    let namespaces = &team.applied.namespaces;
-    let quota = namespaces.get(&team.namespace).or_else(|| namespaces.get(team.stack.team()));
-    let push = Push { directory: &path_in_repository(directory), secrets: &secrets, quota };
+    let push = Push { directory: &path_in_repository(directory), secrets: &secrets, quota: team.quota() };
     let destination = Destination { stack: &team.stack, exposure, push: Some(push) };
     let proposal = propose(&destination, &evaluator.project(directory), &mut variables)
         .map_err(|error| CommandError::from_lines(&error))?;
@@ -249,6 +246,12 @@ fn customise(spec: &mut Spec, module: Option<&NixModule>) -> Result<(), CommandE
         }
     }
     Ok(())
+}
+
+/// True if building `spec` runs programs of its author, and does not only download and pack files.
+pub(super) fn runs_programs(spec: &Spec) -> bool {
+    let has_dockerfile = |unit: &Unit| unit.run.containers().any(|one| matches!(one.image, Image::Dockerfile(_)));
+    is_needed(spec, true) || spec.units().any(|(_, unit)| unit.run.closures().is_some() || has_dockerfile(unit))
 }
 
 fn needs_network(run: &Run) -> bool {

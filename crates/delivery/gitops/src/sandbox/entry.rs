@@ -17,22 +17,14 @@ use rustix::thread::{
     LinkNameSpaceType, move_into_link_name_space, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
 
-use super::Network;
-
-/// The first host UID that builds are mapped to when the endpoint runs as root. systemd leaves this range unallocated.
-pub(super) const FIRST_UID: u32 = 0x7000_0000;
-/// The nftables rules of the sandbox's network namespace.
-pub(super) const RULES_FILE: &str = "/etc/icefield.nft";
-/// The number of mapped UIDs. Image builds need more than one.
-const UID_COUNT: u32 = 65_536;
+use super::{FIRST_UID, UID_COUNT};
 
 /// Returns the arguments of [`enter_sandbox`] that come before the command.
-pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
+pub(super) fn arguments(policy: &PushPolicy) -> Vec<String> {
     /// The address space that runtimes reserve without using it. The watchdog measures what is used.
     const RESERVED: u64 = 4 << 30;
     vec![
         (if geteuid().is_root() { "users" } else { "user" }).into(),
-        (if network == Network::Outside { "outside" } else { "other" }).into(),
         // One more than the limit, so that the watchdog can name the reason.
         format!("--nproc={}", policy.build_processes + 1),
         format!("--data={}", policy.build_memory.get().saturating_add(RESERVED)),
@@ -45,15 +37,14 @@ pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
 /// Execs the sandboxed command. The process must be single-threaded. Returns only on failure.
 pub fn enter_sandbox(mut arguments: impl Iterator<Item = OsString>) -> io::Error {
     let has_users = arguments.next().is_some_and(|word| word == "users");
-    let is_outside = arguments.next().is_some_and(|word| word == "outside");
-    if let Err(error) = prepare(has_users, is_outside) {
+    if let Err(error) = prepare(has_users) {
         return error;
     }
     let own_user: &[&str] = if has_users { &[] } else { &["--user", "--map-root-user"] };
     Command::new("unshare").args(own_user).args(["--mount", "--", "prlimit"]).args(arguments).exec()
 }
 
-fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
+fn prepare(has_users: bool) -> io::Result<()> {
     // Make the OOM killer prefer the build over a server.
     fs::write("/proc/self/oom_score_adj", "1000")?;
     rustix::process::nice(10)?;
@@ -64,13 +55,10 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     // Podman 4 drops `nosuid` and `nodev` from the mount of a secret, so they must not be locked. A build can neither make devices nor
     // gain privileges. Without root this fails if the host has these flags, too.
     let _ = mount_remount("/work", MountFlags::BIND, "");
-    if is_outside && !Command::new("nft").args(["-f", RULES_FILE]).status().is_ok_and(|status| status.success()) {
-        return Err(io::Error::other("cannot restrict the build's network with nft (Debian: apt install nftables)"));
-    }
     if has_users {
         enter_user_namespace()?;
     }
-    // The endpoint connects the network now. Reading with a buffer would take input from the command.
+    // The endpoint sets the limits now. Reading with a buffer would take input from the command.
     io::stdout().write_all(&[0]).and_then(|()| io::stdout().flush())?;
     rustix::io::read(io::stdin(), &mut [0_u8])?;
     Ok(())

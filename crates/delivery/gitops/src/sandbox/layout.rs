@@ -1,16 +1,14 @@
 //! The bubblewrap arguments, which determine what a sandbox sees of the host.
 
 use std::ffi::OsStr;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use icefield_datapath::build_rules;
 use rustix::process::geteuid;
 
-use super::entry::{FIRST_UID, RULES_FILE};
-use super::{Network, Sandbox};
+use super::network::{BuildNetwork, RESOLVER};
+use super::{FIRST_UID, Network, Sandbox};
 
 /// The host's binary and library directories. Some are symlinks.
 const SYSTEM_DIRS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
@@ -33,11 +31,9 @@ const ETC_ALLOWLIST: [&str; 13] = [
 ];
 
 const NIX_STORE: &str = "/nix/store";
-/// The address at which `slirp4netns` answers DNS.
-const RESOLVER: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
 
-/// Prepares the directories, and returns the bubblewrap command without the inner command.
-pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Command> {
+/// Prepares the directories, and returns the bubblewrap command without the inner command. It joins `own`, if there is one.
+pub(super) fn command(sandbox: &Sandbox<'_>, own: Option<&BuildNetwork>) -> io::Result<Command> {
     let is_root = geteuid().is_root();
     for directory in [sandbox.work, sandbox.scratch] {
         fs::create_dir_all(directory)?;
@@ -45,7 +41,7 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
             std::os::unix::fs::chown(directory, Some(FIRST_UID), Some(FIRST_UID))?;
         }
     }
-    let mut layout = Layout(Command::new("bwrap"));
+    let mut layout = Layout(own.map_or_else(|| Command::new("bwrap"), |network| network.command("bwrap")));
     layout.0.env_clear().env("PATH", &sandbox.settings.search_path).envs(sandbox.settings.variables.iter().cloned());
     layout.add(["--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup-try", "--hostname", "build"]);
     // The entry point needs these capabilities, and then drops them.
@@ -53,7 +49,7 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
     if !is_root {
         layout.add(["--unshare-user", "--uid", "0", "--gid", "0"]);
     }
-    if network != Network::Host {
+    if sandbox.access.is_none() || sandbox.settings.network == Network::None {
         layout.add(["--unshare-net"]);
     }
     layout.add(["--proc", "/proc", "--dev", "/dev", "--ro-bind", "/sys", "/sys"]);
@@ -72,12 +68,9 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
         layout.bind("--ro-bind-try", &path, &path);
     }
     let mut resolver = PathBuf::from("/etc/resolv.conf");
-    if let Some(access) = sandbox.access.filter(|_| network == Network::Outside) {
+    if own.is_some() {
         resolver = sandbox.scratch.with_extension("resolver");
         fs::write(&resolver, format!("nameserver {RESOLVER}\n"))?;
-        let rules = sandbox.scratch.with_extension("nft");
-        fs::write(&rules, build_rules(access, RESOLVER))?;
-        layout.bind("--ro-bind", &rules, RULES_FILE);
     }
     layout.bind("--ro-bind-try", &resolver, "/etc/resolv.conf");
     layout.add([

@@ -14,13 +14,14 @@
 mod cgroup;
 mod entry;
 mod layout;
+mod network;
 mod watchdog;
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::AtomicBool;
 
 use icefield_datapath::BuildAccess;
@@ -30,9 +31,19 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use self::cgroup::BuildCgroup;
 pub use self::entry::enter_sandbox;
+use self::network::BuildNetwork;
 use self::watchdog::Watchdog;
+pub(crate) use self::watchdog::is_disk_low;
 use crate::PushError;
 use crate::directories::remove_tree;
+
+/// The first host UID that builds are mapped to when the endpoint runs as root. systemd leaves this range unallocated.
+const FIRST_UID: u32 = 0x7000_0000;
+/// The number of mapped UIDs. Image builds need more than one.
+const UID_COUNT: u32 = 65_536;
+/// The host UIDs of `slirp4netns`, and of the listener.
+const NETWORK_UID: u32 = FIRST_UID + UID_COUNT;
+pub(crate) const LISTENER_UID: u32 = NETWORK_UID + 1;
 
 /// The network mode of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,9 +108,10 @@ impl Sandbox<'_> {
         on_line: &(dyn Fn(&str) + Sync),
         read: impl FnOnce(&mut dyn Read) -> T + Send,
     ) -> Result<(T, bool), PushError> {
-        let network = if self.access.is_some() { self.settings.network } else { Network::None };
-        let mut bubblewrap = layout::command(self, network)?;
-        bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy, network)).args(command);
+        let access = self.access.filter(|_| self.settings.network == Network::Outside);
+        let network = access.map(|access| BuildNetwork::create(access, &self.settings.search_path)).transpose()?;
+        let mut bubblewrap = layout::command(self, network.as_ref())?;
+        bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy)).args(command);
         let spawned = bubblewrap.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let missing = |error| PushError::NoSandbox(format!("bwrap (Debian: apt install bubblewrap): {error}"));
         let mut outer = KillOnDrop(spawned.map_err(missing)?);
@@ -114,8 +126,6 @@ impl Sandbox<'_> {
             return Err(PushError::NoSandbox(reason.trim().to_owned()));
         }
         let first = InitProcess::below(&outer.0)?;
-        let _network =
-            (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
         // Only builds run programs of the repository. Evaluations have the limits of their own worker.
         let group = self.access.map(|_| BuildCgroup::attach(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
@@ -138,7 +148,7 @@ impl Sandbox<'_> {
 }
 
 /// Forwards build output up to a limit, then discards the rest without stopping the build.
-fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
+pub(crate) fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     const MAX_LINE_LEN: u64 = 4 << 10;
     const MAX_OUTPUT: u64 = 16 << 20;
     let mut reader = BufReader::new(stderr).take(MAX_OUTPUT);
@@ -149,33 +159,6 @@ fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     }
     // The pipe closes when the sandbox exits.
     let _ = io::copy(&mut reader.into_inner(), &mut io::sink());
-}
-
-/// Gives the network namespace of a process outbound connectivity.
-fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::PipeWriter), PushError> {
-    let (mut ready, signals) = io::pipe()?;
-    let (ends, alive) = io::pipe()?;
-    let mut command = Command::new("slirp4netns");
-    // Its stdin and stdout serve as the two pipes, so that it exits even if this process is killed.
-    command.args([
-        "--configure",
-        "--mtu=65520",
-        "--disable-host-loopback",
-        "--enable-seccomp",
-        "--ready-fd=0",
-        "--exit-fd=1",
-    ]);
-    command.args([&process.to_string(), "tap0"]).env_clear().env("PATH", search_path);
-    let spawned = command.stdin(signals).stdout(ends).stderr(Stdio::null()).spawn();
-    drop(command);
-    let failed = |error| {
-        PushError::NoSandbox(format!(
-            "cannot set up networking with slirp4netns (Debian: apt install slirp4netns): {error}"
-        ))
-    };
-    let child = KillOnDrop(spawned.map_err(failed)?);
-    ready.read_exact(&mut [0]).map_err(failed)?;
-    Ok((child, alive))
 }
 
 /// A child process that is killed on drop.

@@ -2,7 +2,6 @@
 //!
 //! Not every endpoint may create a cgroup, and disk quotas need a file system that not every server has.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,6 +9,7 @@ use std::thread::Scope;
 use std::time::Instant;
 use std::{fs, io};
 
+use icefield_fs::untrusted::deleted_bytes;
 use icefield_spec::Millis;
 use procfs::Current as _;
 
@@ -39,9 +39,11 @@ impl<'a> Watchdog<'a> {
         Self { sandbox, processes, group, is_disk_exceeded: AtomicBool::new(false), work_bytes: AtomicU64::new(0) }
     }
 
-    /// True if the work directory leaves the next build less than half of its disk space.
+    /// True if the work directory leaves the next build less than half of its disk space, or the machine none.
     pub(super) fn is_cache_full(&self) -> bool {
-        self.is_disk_exceeded() || self.work_bytes.load(Ordering::Relaxed) > self.sandbox.policy.build_disk.get() / 2
+        self.is_disk_exceeded()
+            || is_disk_low(self.sandbox.work)
+            || self.work_bytes.load(Ordering::Relaxed) > self.sandbox.policy.build_disk.get() / 2
     }
 
     fn is_disk_exceeded(&self) -> bool {
@@ -70,7 +72,7 @@ impl<'a> Watchdog<'a> {
             } else if self.is_disk_exceeded() {
                 format!("used more than {} of disk space (build_disk)", policy.build_disk)
             } else if memory > policy.build_memory.get() || self.group.is_some_and(BuildCgroup::was_oom_killed) {
-                format!("used more than {} of memory (build_memory)", policy.build_memory)
+                format!("used more than {} of memory (build_memory, or the team's quota)", policy.build_memory)
             } else if has_exited {
                 return Ok(());
             } else if Millis::from(start.elapsed()) > policy.build_time {
@@ -78,7 +80,7 @@ impl<'a> Watchdog<'a> {
             } else if threads > policy.build_processes.into() {
                 format!("used more than {} processes and threads (build_processes)", policy.build_processes)
             } else if let Some(resource) = self.exhausted_resource() {
-                format!("the server is running out of {resource}")
+                format!("the machine is running out of {resource}")
             } else {
                 continue;
             };
@@ -97,10 +99,9 @@ impl<'a> Watchdog<'a> {
 
     /// Returns the resource that the host is running out of, if any.
     fn exhausted_resource(&self) -> Option<&'static str> {
-        let disk = rustix::fs::statvfs(self.sandbox.work).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let memory = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
-        let is_below = |free: Option<u64>, reserve| free.is_some_and(|free| free < reserve);
-        is_below(disk, DISK_RESERVE).then_some("disk space").or(is_below(memory, MEMORY_RESERVE).then_some("memory"))
+        let is_memory_low = memory.is_some_and(|free| free < MEMORY_RESERVE);
+        is_disk_low(self.sandbox.work).then_some("disk space").or(is_memory_low.then_some("memory"))
     }
 
     /// Measures the sandbox's disk usage, stopping early once `is_cancelled` returns true.
@@ -108,7 +109,8 @@ impl<'a> Watchdog<'a> {
         /// The minimum size charged per entry, which also bounds the number of files.
         const MIN_ENTRY_SIZE: u64 = 4 << 10;
         let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
-        let (mut bytes, mut work_bytes) = (self.deleted_bytes(), 0);
+        let processes = fs::read_dir(&self.processes).into_iter().flatten().flatten();
+        let (mut bytes, mut work_bytes) = (deleted_bytes(processes.map(|process| process.path())), 0);
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
         while let Some(directory) = directories.pop()
             && !is_cancelled()
@@ -137,17 +139,9 @@ impl<'a> Watchdog<'a> {
             self.work_bytes.store(work_bytes, Ordering::Relaxed);
         }
     }
+}
 
-    /// Returns the size of the files on the sandbox's disk that are deleted, but still open.
-    fn deleted_bytes(&self) -> u64 {
-        let processes = fs::read_dir(&self.processes).into_iter().flatten().flatten();
-        let open =
-            processes.flat_map(|process| fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten());
-        let is_on_disk = |link: &fs::DirEntry| {
-            fs::read_link(link.path()).is_ok_and(|target| !target.to_string_lossy().starts_with("/memfd:"))
-        };
-        let files = open.filter(is_on_disk).filter_map(|link| fs::metadata(link.path()).ok());
-        let deleted = files.filter(|file| file.is_file() && file.nlink() == 0);
-        deleted.map(|file| ((file.dev(), file.ino()), file.blocks() * 512)).collect::<BTreeMap<_, _>>().values().sum()
-    }
+/// True if the disk of `directory` has so little space that builds must stop.
+pub(crate) fn is_disk_low(directory: &Path) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < DISK_RESERVE)
 }

@@ -13,7 +13,7 @@ use Role::{GitEndpoint, Node, Server};
 
 /// Each package, with a shell command that succeeds if the machine has its equivalent, and with the roles that need it.
 const PACKAGES: [(&str, &str, &[Role]); 16] = [
-    ("bubblewrap", "command -v bwrap", &[GitEndpoint]),
+    ("bubblewrap", "command -v bwrap", &[GitEndpoint, Node]),
     ("ca-certificates", "test -e /etc/ssl/certs/ca-certificates.crt -o -d /etc/pki/tls", &[Server, Node]),
     ("catatonit", "command -v catatonit || test -e /usr/libexec/podman/catatonit -o -e /etc/NIXOS", &[Node]),
     ("conntrack", "command -v conntrack", &[Node]),
@@ -25,7 +25,7 @@ const PACKAGES: [(&str, &str, &[Role]); 16] = [
     ("openssh-client", "command -v ssh", &[GitEndpoint]),
     ("podman", "command -v podman", &[GitEndpoint, Node]),
     ("restic", "command -v restic", &[Server, Node]),
-    ("slirp4netns", "command -v slirp4netns", &[GitEndpoint]),
+    ("slirp4netns", "command -v slirp4netns", &[GitEndpoint, Node]),
     ("uidmap", "command -v newuidmap", &[GitEndpoint]),
     ("wireguard-go", "test -d /sys/module/wireguard || modprobe -qn wireguard || command -v wireguard-go", &[Node]),
     ("wireguard-tools", "command -v wg", &[Node]),

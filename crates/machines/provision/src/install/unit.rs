@@ -52,7 +52,7 @@ KillMode=process
 Delegate=yes
 ";
 
-/// Unlike a server, the git endpoint must create namespaces. Running as root lets it map builds to unprivileged UIDs.
+/// Unlike a server, the git endpoint must create namespaces. Root lets it give its listener and its builds unprivileged UIDs.
 const GIT_SETTINGS: &str = "\
 # An OOM-killed build must not stop the endpoint.
 OOMPolicy=continue

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use icefield_pki::SigningRequest;
 use icefield_spec::{Millis, Name, RepositoryName, StorePath, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -167,4 +168,27 @@ impl GitUser {
 pub struct HostKeySeed {
     /// The secret's value.
     pub seed: SecretValue,
+}
+
+/// A request for the HTTPS certificate of a git endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GitCertificateRequest {
+    /// The public key.
+    pub request: SigningRequest,
+}
+
+/// The HTTPS certificate of a git endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GitCertificate {
+    /// The certificate, as PEM text.
+    pub certificate: String,
+}
+
+/// The first line of a session with a node that builds for a git endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BuildSessionRequest {
+    /// The team whose code is built.
+    pub team: Name,
 }

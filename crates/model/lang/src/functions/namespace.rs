@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Egress, EgressRule, Quota, Service, VolumeSource};
+use icefield_spec::{Bytes, Egress, EgressRule, Isolation, Name, Quota, Run, Service, Unit, VmSettings, VolumeSource};
 
 use super::resource::resources;
 use super::{Function, Outcome};
@@ -8,6 +8,7 @@ use crate::arg::Arg;
 use crate::component::Component;
 use crate::declarations::Declared;
 use crate::docs::{FunctionDoc, optional, positional};
+use crate::session::Session;
 
 pub(crate) static NAMESPACE: Function = Function {
     doc: FunctionDoc {
@@ -25,6 +26,12 @@ pub(crate) static NAMESPACE: Function = Function {
                 "\"5GiB\"",
                 "None",
                 "The disk quota for packages and images on each server; 20 GiB by default.",
+            ),
+            optional(
+                "isolation",
+                "\"vm\"",
+                "\"namespaces\"",
+                "\"vm\" is for untrusted code: containers run as virtual machines, builds on reserved nodes, and neither on a server.",
             ),
             optional("taints", "[\"bank\"]", "[]", "The taints that the namespace's deployers may tolerate."),
             optional(
@@ -93,6 +100,9 @@ pub(crate) static NAMESPACE: Function = Function {
                 .map(BTreeSet::from_iter)
                 .map(Egress)
                 .unwrap_or_default(),
+            isolation: call.field_or("isolation", Isolation::default(), |arg| {
+                arg.choice(&[("namespaces", Isolation::Namespaces), ("vm", Isolation::Vm)])
+            }),
             host_processes: call.field_or("host_processes", false, |arg| arg.flag()),
             host_network: call.field_or("host_network", false, |arg| arg.flag()),
             privileged: call.field_or("privileged", false, |arg| arg.flag()),
@@ -103,6 +113,48 @@ pub(crate) static NAMESPACE: Function = Function {
         Outcome::Nothing
     },
 };
+
+/// Turns the containers of namespaces with `isolation = "vm"` into virtual machines, which tolerate the taints of their namespace.
+pub(crate) fn isolate(session: &Session<'_>) {
+    let spec = &mut session.declarations.borrow_mut().spec;
+    let fleet = session.team.map_or(&*spec, |team| &team.applied);
+    let taints: BTreeSet<String> = fleet.machines().flat_map(|machine| machine.taints.clone()).collect();
+    let services =
+        spec.services.values_mut().map(|service| (&service.namespace, &mut service.rules, &mut service.unit));
+    let jobs = spec.jobs.values_mut().map(|job| (&job.namespace, &mut job.rules, &mut job.unit));
+    let mut converted: BTreeSet<&Name> = BTreeSet::new();
+    for (namespace, rules, unit) in services.chain(jobs) {
+        let Some(namespace) = namespace else { continue };
+        let quota = session.team.map_or_else(|| spec.namespaces.get(namespace), |team| team.quota());
+        let Some(quota) = quota.filter(|quota| quota.isolation == Isolation::Vm) else { continue };
+        if rules.tolerate.is_empty() {
+            rules.tolerate = quota.taints.intersection(&taints).cloned().collect();
+        }
+        if run_as_vm(unit) {
+            converted.insert(namespace);
+        }
+    }
+    let note = |namespace| format!("namespace {namespace} has isolation = \"vm\", so its containers run as VMs");
+    session.notes.borrow_mut().extend(converted.into_iter().map(note));
+}
+
+/// Returns false if `unit` is no container, or has a VM already.
+fn run_as_vm(unit: &mut Unit) -> bool {
+    /// The memory in which a distribution's kernel and initrd boot.
+    const MIN_MEMORY: Bytes = Bytes::new(256 << 20);
+    /// The memory of a container without a limit.
+    const DEFAULT_MEMORY: Bytes = Bytes::new(512 << 20);
+    let Run::Container(container) = &mut unit.run else { return false };
+    if container.vm.is_some() {
+        return false;
+    }
+    container.vm = Some(VmSettings::default());
+    if unit.auto_memory().is_none() {
+        unit.memory = unit.max_memory().unwrap_or(unit.memory.max(DEFAULT_MEMORY)).max(MIN_MEMORY);
+    }
+    unit.memory_limit = None;
+    true
+}
 
 fn egress_rule(arg: &Arg<'_, '_>) -> Option<EgressRule> {
     match arg.text()?.parse::<EgressRule>() {

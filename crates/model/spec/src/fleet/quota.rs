@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Bytes, Cpu, Egress, Name, VolumeSource};
+use crate::{Amount, Bytes, Cpu, Egress, Name, Spec, VolumeSource};
 
 /// The limits of a namespace. Amounts are totals over all placed replicas of its services and jobs. An absent amount
 /// means no limit.
@@ -43,6 +43,9 @@ pub struct Quota {
     /// The destinations outside the cluster network that its sandboxes, builds and log sinks may connect to.
     #[serde(skip_serializing_if = "Egress::is_default")]
     pub egress: Egress,
+    /// What separates its code from that of other teams.
+    #[serde(skip_serializing_if = "Isolation::is_default")]
+    pub isolation: Isolation,
     /// True if its deployers may run workloads without a sandbox. This trusts them with the nodes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_processes: bool,
@@ -64,6 +67,41 @@ pub struct Quota {
 impl Quota {
     /// The default of [`Self::packages`].
     pub const DEFAULT_PACKAGES: Bytes = Bytes::new(20 << 30);
+
+    /// Returns the names of its grants that trust the team with the nodes.
+    pub fn node_grants(&self) -> impl Iterator<Item = &'static str> {
+        let grants = [
+            ("host_processes", self.host_processes),
+            ("host_network", self.host_network),
+            ("ports", !self.ports.is_empty()),
+            ("privileged", self.privileged),
+        ];
+        grants.into_iter().filter_map(|(name, is_granted)| is_granted.then_some(name))
+    }
+}
+
+/// The boundary around the code of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    /// The namespaces of a shared Linux kernel, for the teams of one organisation.
+    #[default]
+    Namespaces,
+    /// For untrusted code: its workloads are virtual machines, its builds run on nodes that are reserved for it, and neither on a server.
+    Vm,
+}
+
+impl Isolation {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Spec {
+    /// Returns the limits of `namespace`. An environment that does not exist at the moment has those of its `team`.
+    pub fn quota_of(&self, namespace: &str, team: &str) -> Option<&Quota> {
+        self.namespaces.get(namespace).or(self.namespaces.get(team))
+    }
 }
 
 fn is_zero(value: &i32) -> bool {

@@ -96,11 +96,7 @@ impl Egress {
 impl Spec {
     /// Returns the egress policy of `namespace`. An environment that does not exist at the moment has that of its `team`.
     pub fn egress_of(&self, namespace: &str, team: &str) -> Egress {
-        self.namespaces
-            .get(namespace)
-            .or(self.namespaces.get(team))
-            .map(|quota| quota.egress.clone())
-            .unwrap_or_default()
+        self.quota_of(namespace, team).map(|quota| quota.egress.clone()).unwrap_or_default()
     }
 }
 

@@ -83,7 +83,8 @@ impl Check<'_> {
             return;
         }
         if count > 0 && main.vm.is_some() {
-            self.report(at, "a VM cannot have sidecars or init steps").help = Some("remove isolation".into());
+            self.report(at, "a VM cannot have sidecars or init steps").help =
+                Some("declare them as services or jobs of their own".into());
             return;
         }
         let mut names = BTreeSet::new();

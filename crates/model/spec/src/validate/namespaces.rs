@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use super::totals::volumes;
-use crate::{Name, Quota, Service};
+use crate::{Isolation, Name, Quota, Service};
 
 impl Check<'_> {
     pub(super) fn namespace(&mut self, name: &Name, quota: &Quota) {
@@ -11,6 +11,10 @@ impl Check<'_> {
             let (min, max) = Service::PRIORITY_RANGE.into_inner();
             let message = format!("max_priority {} is out of range: must be from {min} to {max}", quota.max_priority);
             self.report(format!("namespaces.{name}.max_priority"), message);
+        }
+        for grant in quota.node_grants().filter(|_| quota.isolation == Isolation::Vm) {
+            let message = format!("{grant} trusts a team with the nodes, and isolation = \"vm\" is for untrusted code");
+            self.report(format!("namespaces.{name}.{grant}"), message).help = Some("remove one of them".into());
         }
     }
 

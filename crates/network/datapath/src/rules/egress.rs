@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use icefield_spec::{CLOUD_METADATA_NETWORKS, Egress, EgressDestination};
 use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
 
 use super::{REJECT, Table, with_set};
 use crate::DatapathConfig;
@@ -13,7 +14,7 @@ use crate::DatapathConfig;
 pub(crate) const DENIED_SET: &str = "egress_denied";
 
 /// The addresses of a cluster's machines.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
     /// All of them.
     pub all: BTreeSet<IpAddr>,
@@ -32,7 +33,7 @@ impl NodeAddresses {
 }
 
 /// The destinations that a build may connect to. Neither kind includes the machine's loopback addresses or a cloud's metadata service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BuildAccess {
     /// All others, for the build of an operator.
     Operator,

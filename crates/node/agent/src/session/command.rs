@@ -33,7 +33,8 @@ pub(super) struct Command {
     /// The shim that supervises it.
     shim: Child,
     streams: Arc<Streams>,
-    replica: Process,
+    /// `None` for a build.
+    replica: Option<Process>,
 }
 
 impl Command {
@@ -71,7 +72,16 @@ impl Command {
         }
         let [stdin, stdout, stderr] = ends;
         let shim = command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
-        Ok(Self { shim, streams: Arc::new(streams), replica: replica.process })
+        Ok(Self { shim, streams: Arc::new(streams), replica: Some(replica.process) })
+    }
+
+    /// Starts `icefield git remote-build`, which keeps its caches in `directory`.
+    pub(super) fn start_build(shim: &[OsString], directory: &std::path::Path) -> io::Result<Self> {
+        let (streams, [stdin, stdout, stderr]) = open_pipes(true)?;
+        let mut command = tokio::process::Command::new(shim.first().ok_or(io::ErrorKind::InvalidInput)?);
+        command.args(["git", "remote-build"]).arg(directory);
+        let shim = command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
+        Ok(Self { shim, streams: Arc::new(streams), replica: None })
     }
 
     pub(super) fn streams(&self) -> Arc<Streams> {
@@ -81,7 +91,7 @@ impl Command {
     /// Waits until the command and its descendants have exited.
     pub(super) async fn exited(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
-        let has_exited = || self.replica.pid().is_some() && !self.replica.is_alive();
+        let has_exited = || self.replica.as_ref().is_some_and(|replica| replica.pid().is_some() && !replica.is_alive());
         // A replica that stops kills its containers first, and exits after them.
         let deadline = Instant::now() + if code == KILLED { REPLICA_EXIT_TIMEOUT } else { Duration::ZERO };
         while !has_exited() && Instant::now() < deadline {

@@ -4,6 +4,8 @@
 //! rest of the body, and the response, are an HTTP/2 connection with the client. So each of the command's streams has its own flow
 //! control, and pings tell both sides when the other is gone.
 //!
+//! `POST /v1/builds` opens the same kind of session with a build for a git endpoint. It has no first line.
+//!
 //! - `replica` finds the running replica, with its user, environment and working directory.
 //! - `command` starts the command through the shim, which also terminates its descendants.
 //! - `streams` serves the client's requests for stdin, output, terminal resizes and the exit code.
@@ -110,7 +112,20 @@ impl Sessions {
 /// Returns the route that opens sessions.
 pub(crate) fn router(dirs: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
     let sessions = Arc::new(Sessions { dirs, shim, slots: Mutex::default(), holds, teams });
-    Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
+    let router = Router::new().route("/v1/replicas/{service}/{index}/session", post(open));
+    router.route("/v1/builds", post(open_build)).with_state(sessions)
+}
+
+/// The git endpoints limit their sessions, so a build takes no slot.
+async fn open_build(State(sessions): State<Arc<Sessions>>, body: Body) -> Response {
+    let command = match Command::start_build(&sessions.shim, &sessions.dirs.builds()) {
+        Ok(command) => command,
+        Err(error) => return error_response(ErrorCode::Conflict, format!("cannot start a build: {error}")),
+    };
+    let (near, far) = tokio::io::duplex(BUFFER_SIZE);
+    let body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+    tokio::spawn(serve_command(command, tokio::io::join(body, near), None));
+    Body::from_stream(ReaderStream::new(far)).into_response()
 }
 
 async fn open(
@@ -135,7 +150,7 @@ async fn open(
     let connection = tokio::io::join(body, near);
     match begin(&sessions, ReplicaId::new(service, index), request) {
         Ok(Session::Command(command)) => {
-            tokio::spawn(serve_command(command, connection, slot));
+            tokio::spawn(serve_command(command, connection, Some(slot)));
         }
         Ok(Session::Port(port)) => {
             tokio::spawn(serve_port(port, connection, slot));
@@ -183,7 +198,7 @@ async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Sessio
 async fn serve_command(
     mut command: Command,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _slot: Arc<ServiceName>,
+    _slot: Option<Arc<ServiceName>>,
 ) {
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {

@@ -32,6 +32,7 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// containers/podman/     the images of Podman, and what containers write
 /// scratch/web-3-7/       the scratch directories of a run
 /// subpaths/web-3-7/      bind mounts of the paths within volumes that a run mounts
+/// builds/                the builds of a team for which the node is reserved, and their cache
 /// machines/              the disks, kernels and snapshots that virtual machines share
 /// network/               the node's part of the cluster network, and its private namespace in user mode
 /// mounts/web-3/data/     the mount point of a network volume of web/3
@@ -197,6 +198,10 @@ impl DataDir {
 
     pub(crate) fn subpaths(&self) -> PathBuf {
         self.root.join("subpaths")
+    }
+
+    pub fn builds(&self) -> PathBuf {
+        self.root.join("builds")
     }
 
     pub fn machines(&self) -> PathBuf {

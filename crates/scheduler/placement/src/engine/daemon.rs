@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Name, ReplicaIndex, Rules, ServiceName, Unit};
+use icefield_spec::{Isolation, Name, ReplicaIndex, Rules, ServiceName, Unit};
 
 use super::Engine;
 use crate::demand::driver_of;
@@ -16,8 +16,11 @@ impl Engine {
         let driver = driver_of(unit);
         let systems = unit.run.systems();
         let privileges = unit.privileges();
+        let quota = service.namespace().and_then(|namespace| self.quotas.get(namespace));
+        let avoids_servers = quota.is_some_and(|quota| quota.isolation == Isolation::Vm);
         let matches = |host: &Host| {
             rules.admits(&host.labels, &host.taints)
+                && !(avoids_servers && host.has_server)
                 && driver.is_none_or(|driver| host.has_driver(driver))
                 && systems.as_ref().is_none_or(|systems| host.has_system(systems))
                 && privileges.iter().all(|privilege| host.allows(privilege))

@@ -63,6 +63,7 @@ pub(crate) struct Limits {
     pub(crate) replicas: Option<u32>,
     /// The limit of each resource; `None` if there is none.
     pub(crate) amounts: Vec<Option<i64>>,
+    pub(crate) isolation: icefield_spec::Isolation,
 }
 
 impl Limits {
@@ -74,7 +75,8 @@ impl Limits {
             other => quota.resources.contains_key(resources.name(other)),
         };
         let amounts = resources.ids().map(|resource| limited(resource).then(|| all[resource.at()])).collect();
-        Self { namespace: namespace.clone(), team: quota.team.clone(), replicas: quota.replicas, amounts }
+        let Quota { replicas, isolation, .. } = *quota;
+        Self { namespace: namespace.clone(), team: quota.team.clone(), replicas, amounts, isolation }
     }
 }
 

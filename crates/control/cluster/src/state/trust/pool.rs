@@ -62,6 +62,11 @@ impl State {
         self.trust.enrolled.get(&Identity::Node(node.clone()))?.facts.as_ref()
     }
 
+    /// True if a server has the name of `node`. The roles of an installed machine have one name.
+    pub fn is_server(&self, node: &Name) -> bool {
+        self.trust.enrolled.contains_key(&Identity::Server(node.clone()))
+    }
+
     /// Returns all labels of a node. A declared label wins over a reported one, and only the machines of pools report any.
     pub fn labels(&self, node: &FleetNode<'_>) -> BTreeMap<String, String> {
         let Some(facts) = node.pool.and_then(|_| self.facts(&node.name)) else { return node.labels() };

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
-    ErrorCode, EventKind, GitCredential, GitUser, GitopsSource, GitopsSourceRequest, GitopsSources, GitopsStatus,
-    HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, SCHEMA, SSO_USER_PREFIX, SecretValue,
-    SyncOutcome, SyncReport, SyncResponse, SyncStep,
+    ErrorCode, EventKind, GitCertificate, GitCertificateRequest, GitCredential, GitUser, GitopsSource,
+    GitopsSourceRequest, GitopsSources, GitopsStatus, HostKeySeed, Repositories, Repository, RepositoryChange,
+    RepositoryStep, SCHEMA, SSO_USER_PREFIX, SecretValue, SyncOutcome, SyncReport, SyncResponse, SyncStep,
 };
 use icefield_cluster::access::{Caller, Credentials};
-use icefield_cluster::state::{Rejection, SecretId, SecretStep};
+use icefield_cluster::state::{Rejection, SecretId, SecretStep, VALIDITY};
 use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{GIT_HOST_KEY, RepositoryName, StackName, is_reserved_secret};
 
+use super::enroll::{invalid_csr, no_signer, no_trust};
 use super::secrets::secret_name;
 use super::secrets::{failure, key_to_seal_with};
 use super::stacks::check_variables;
@@ -59,6 +60,18 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     let step = SecretStep::Set { id, sealed, team: None, by: "a git endpoint".into() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
     Ok(Json(HostKeySeed { seed }))
+}
+
+/// Issues the HTTPS certificate of a git endpoint. It lasts as long as that of a server, with which the endpoint renews it.
+pub(crate) async fn certificate(
+    State(app): State<Arc<App>>,
+    body: JsonBody<GitCertificateRequest>,
+) -> Result<Json<GitCertificate>, ApiError> {
+    let GitCertificateRequest { request } = body.parse().await?;
+    let state = app.state().await?;
+    let signer = app.vault.signer(&state).map_err(no_signer)?.ok_or_else(no_trust)?;
+    let certificate = signer.issue_for_git(&request, VALIDITY, app.clock.now()).map_err(invalid_csr)?;
+    Ok(Json(GitCertificate { certificate }))
 }
 
 /// Returns the repositories of the sender's namespaces.

@@ -11,9 +11,9 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use futures_util::StreamExt;
-use icefield_api::{ErrorCode, SessionRequest};
+use icefield_api::{BuildSessionRequest, ErrorCode, SessionRequest};
 use icefield_cluster::access::check_session;
-use icefield_cluster::reconcile::check_stop;
+use icefield_cluster::reconcile::{check_stop, choose_builder};
 use icefield_cluster::state::Rejection;
 use icefield_placement::ReplicaId;
 use icefield_spec::ReplicaIndex;
@@ -26,6 +26,23 @@ use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::peer::duplex::RequestLines;
 
+/// The timeout for the start of the agent's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Connects a git endpoint with a node that is reserved for the team whose code it must build.
+pub(crate) async fn open_build(State(app): State<Arc<App>>, sender: Sender, body: Body) -> Result<Response, ApiError> {
+    let mut body = RequestLines::new(body);
+    let BuildSessionRequest { team } = serde_json::from_slice(&body.next(SessionRequest::MAX_BYTES).await?)
+        .map_err(|error| ApiError::invalid(format!("invalid request in the first line of the body: {error}")))?;
+    let state = app.state().await?;
+    let node = choose_builder(&state, &team).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()));
+    let mut facts = sender.author.facts(None, if node.is_ok() { "begun" } else { "rejected: no node" }.into());
+    facts.subject = node.as_ref().map_or_else(|_| team.to_string(), |node| format!("{team} on {node}"));
+    app.audit(facts).await?;
+    let body = reqwest::Body::wrap_stream(ReaderStream::new(body.into_rest()));
+    AgentClient::of(&app, &state, &node?)?.session("/v1/builds", body, RESPONSE_TIMEOUT).await
+}
+
 /// Connects the client with the agent that runs the replica.
 pub(crate) async fn open(
     State(app): State<Arc<App>>,
@@ -33,8 +50,6 @@ pub(crate) async fn open(
     sender: Sender,
     body: Body,
 ) -> Result<Response, ApiError> {
-    /// The timeout for the start of the agent's response.
-    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
         index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let state = app.state().await?;

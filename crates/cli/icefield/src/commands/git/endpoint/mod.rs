@@ -18,7 +18,7 @@ use self::options::EndpointArgs;
 use self::serve::GitServeArgs;
 use crate::args::ClusterArgs;
 use crate::args::build::BuildArgs;
-use crate::output;
+use crate::{connect, output};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EndpointCommand {
@@ -38,6 +38,11 @@ pub(super) enum EndpointCommand {
     /// Builds a commit within a sandbox
     #[command(hide = true)]
     Build(Box<BuildArgs>),
+    /// Builds a commit on a node, for an endpoint
+    #[command(hide = true)]
+    RemoteBuild {
+        directory: PathBuf,
+    },
 }
 
 /// A public key offered to the system's sshd.
@@ -56,8 +61,8 @@ impl SshdKeyArgs {
     fn call_endpoint(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
-        let code = call_socket(&self.socket, key.clone(), command);
-        Ok((key, code.map_err(|error| CommandError::caused_by("cannot reach the git endpoint", &error))?))
+        let code = connect::runtime()?.block_on(call_socket(&self.socket, key.clone(), command))?;
+        Ok((key, code))
     }
 }
 
@@ -90,6 +95,7 @@ pub(super) fn run(cluster: &ClusterArgs, command: EndpointCommand) -> Result<u8,
                 }
             }
         }
+        EndpointCommand::RemoteBuild { directory } => build::run_remote(&directory),
         EndpointCommand::Build(build) => {
             let mut job = String::new();
             std::io::stdin().read_to_string(&mut job)?;

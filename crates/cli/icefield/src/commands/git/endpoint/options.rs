@@ -16,7 +16,7 @@ use crate::daemon::die_with_parent;
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EndpointArgs {
-    /// The local server's data directory. The endpoint uses its certificate
+    /// The local server's data directory. Sessions use its certificate
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     /// The directory for repository clones and build caches [default: --data with the suffix `-git`]
@@ -125,22 +125,26 @@ impl EndpointArgs {
             BuildNetwork::Host => Network::Host,
             BuildNetwork::None => Network::None,
         };
-        // Within the sandbox, Nix builds as its only user.
-        let nix = format!("{}\nbuild-users-group =\n", variable("NIX_CONFIG").unwrap_or_default().display());
-        let authorities = connect::ca_bundle_path();
-        let mut variables = vec![("NIX_CONFIG".into(), nix.into())];
-        variables.extend(
-            ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]
-                .map(|name| (name.into(), authorities.clone().into())),
-        );
-        let program = icefield_command::environment::own_binary().into();
-        let search_path = variable("PATH").unwrap_or_default();
-        // Files in /etc/ssl/certs are there anyway.
-        let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
         BuildSettings {
-            sandbox: SandboxSettings { program, search_path, network, readable, variables },
+            sandbox: sandbox_settings(network),
             build: self.build.options(),
             render_plan: crate::render::plan,
         }
     }
+}
+
+/// Returns the settings for the sandboxes of this machine.
+pub(super) fn sandbox_settings(network: Network) -> SandboxSettings {
+    // Within the sandbox, Nix builds as its only user.
+    let nix = format!("{}\nbuild-users-group =\n", variable("NIX_CONFIG").unwrap_or_default().display());
+    let authorities = connect::ca_bundle_path();
+    let mut variables = vec![("NIX_CONFIG".into(), nix.into())];
+    variables.extend(
+        ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"].map(|name| (name.into(), authorities.clone().into())),
+    );
+    let program = icefield_command::environment::own_binary().into();
+    let search_path = variable("PATH").unwrap_or_default();
+    // Files in /etc/ssl/certs are there anyway.
+    let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
+    SandboxSettings { program, search_path, network, readable, variables }
 }

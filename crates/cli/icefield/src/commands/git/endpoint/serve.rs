@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use clap::Args;
 use icefield_cache::certificate_config;
-use icefield_client::{Client, Keyring};
 use icefield_command::CommandError;
+use icefield_command::environment::own_binary;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
-use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, run_sync_loop, serve_https, serve_socket, serve_ssh};
-use icefield_listen::Security;
+use icefield_gitops::{Developer, Endpoint, Listener, check_tools, run_sync_loop, serve_socket};
 use tokio::net::UnixListener;
-use tokio::task::JoinSet;
 
 use super::options::EndpointArgs;
 use crate::args::ClusterArgs;
@@ -33,7 +31,7 @@ pub(crate) struct GitServeArgs {
     /// Serve HTTPS at this address, for pushes with a token and for webhooks
     #[arg(long, value_name = "ADDRESS:PORT")]
     https: Option<SocketAddr>,
-    /// The certificate chain for HTTPS; by default the server's own, which is for the name server.icefield
+    /// The certificate chain for HTTPS; by default one of the cluster's CA, for the name git.icefield
     #[arg(long, value_name = "FILE", requires = "certificate_key")]
     certificate: Option<PathBuf>,
     /// The private key of --certificate
@@ -79,15 +77,22 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     );
     let client = connections.client(None);
     let command = options.session_command(cluster);
-    let endpoint = Endpoint::new(client.clone(), identity.clone(), developer, command, options.directories()?)?;
+    let endpoint = Endpoint::new(client, identity.clone(), developer, command, options.directories()?)?;
     connect::runtime()?.block_on(async {
         // Reload during startup too: it needs the cluster, and after long downtime the server must first renew its certificate.
         if let Some(identity) = identity.clone() {
             tokio::spawn(identity.reload_periodically());
         }
+        let listener = listener(arguments, identity.is_some())?;
+        tokio::spawn(run_sync_loop(Arc::clone(&endpoint)));
+        if let Some(path) = &arguments.socket {
+            let socket = open_socket(path, arguments.socket_group.as_deref())
+                .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", path.display()), &error))?;
+            tokio::spawn(serve_socket(Arc::clone(&endpoint), socket));
+        }
+        let program = own_binary();
+        let has_listener = listener.ssh.is_some() || listener.https.is_some();
         let serving = async {
-            let keyring = identity.as_ref().map(|identity| &identity.keyring);
-            let _tasks = start(arguments, &endpoint, &client, keyring).await?;
             // After an upgrade, systemd starts the new binary.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
                 tokio::time::sleep(UPGRADE_CHECK_INTERVAL).await;
@@ -97,6 +102,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
         };
         tokio::select! {
             ended = serving => ended,
+            Err(error) = listener.run(Arc::clone(&endpoint), &program), if has_listener => Err(error),
             _ = shutdown_signal() => {
                 tracing::info!("the git endpoint has shut down");
                 Ok(0)
@@ -105,58 +111,26 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     })
 }
 
-/// Starts serving, until the returned tasks are dropped.
-async fn start(
-    arguments: &GitServeArgs,
-    endpoint: &Arc<Endpoint>,
-    client: &Client,
-    keyring: Option<&Keyring>,
-) -> Result<JoinSet<()>, CommandError> {
+/// Binds the ports, and reads the keys that the options name.
+fn listener(arguments: &GitServeArgs, is_secure: bool) -> Result<Listener, CommandError> {
     let listen = |address: SocketAddr| {
-        let listener = if keyring.is_some() {
-            icefield_listen::bind_reserved(address)
-        } else {
-            icefield_dev_cluster::listen(address)
-        };
+        let listener =
+            if is_secure { icefield_listen::bind_reserved(address) } else { icefield_dev_cluster::listen(address) };
+        tracing::info!(%address, "listening");
         listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
     };
-    let mut tasks = JoinSet::new();
-    tasks.spawn(run_sync_loop(Arc::clone(endpoint)));
-    if let Some(address) = arguments.https {
-        let security = match (&arguments.certificate, &arguments.certificate_key, keyring) {
-            (Some(chain), Some(key), _) => Security::Certificate(
-                certificate_config(&read_text(chain)?, &read_text(key)?)
-                    .map_err(|error| CommandError::caused_by(format!("cannot use {}", chain.display()), &error))?,
-            ),
-            (_, _, keyring) => keyring.map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs())),
-        };
-        tasks.spawn(serve_https(Arc::clone(endpoint), listen(address)?, security));
-        tracing::info!(%address, "serving HTTP");
+    let mut certificate = None;
+    if let Some((file, key)) = arguments.certificate.as_ref().zip(arguments.certificate_key.as_ref()) {
+        let (chain, key) = certificate.insert((read_text(file)?, read_text(key)?));
+        certificate_config(chain, key)
+            .map_err(|error| CommandError::caused_by(format!("cannot use {}", file.display()), &error))?;
     }
-    if let Some(path) = &arguments.socket {
-        let listener = open_socket(path, arguments.socket_group.as_deref())
-            .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", path.display()), &error))?;
-        tasks.spawn(serve_socket(Arc::clone(endpoint), listener));
-    }
-    if let Some(address) = arguments.ssh {
-        let key = loop {
-            let found = match &arguments.host_secret {
-                Some(file) => Ok(HostKey::derive(read_text(file)?.as_bytes())),
-                None => HostKey::of_cluster(client).await,
-            };
-            match found {
-                Err(error) if error.is_transient() => {
-                    tracing::warn!(throttled = true, %error, "waiting for the host key")
-                }
-                found => break found?,
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        };
-        let listener = listen(address)?;
-        tracing::info!(%address, "serving SSH with the host key {}", key.fingerprint());
-        tasks.spawn(serve_ssh(Arc::clone(endpoint), listener, key));
-    }
-    Ok(tasks)
+    Ok(Listener {
+        host_secret: arguments.host_secret.as_deref().map(read_text).transpose()?.map(|text| text.into_bytes().into()),
+        certificate,
+        https: arguments.https.map(listen).transpose()?,
+        ssh: arguments.ssh.map(listen).transpose()?,
+    })
 }
 
 fn open_socket(path: &Path, group: Option<&str>) -> std::io::Result<UnixListener> {
