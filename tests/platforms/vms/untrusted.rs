@@ -20,8 +20,8 @@ RUN if nc -w 2 $(cat /server) -e true; then echo server-$((1)); else echo server
 CMD ["sh", "-c", "echo kernel $(uname -r); exec sleep 9999"]
 "#;
 
-const STACK: &str =
-    r#"service("web", run = container(dockerfile("."), init = True), update = rolling(healthy_for = "0s"))"#;
+const STACK: &str = r#"service("web", run = container(dockerfile("."), init = True), volumes = {"data": volume(shared = "data")},
+    update = rolling(healthy_for = "0s"))"#;
 
 #[test]
 fn untrusted_code_runs_in_vms_builds_on_its_own_node_and_stays_off_the_server() {
@@ -87,12 +87,25 @@ fn untrusted_code_runs_in_vms_builds_on_its_own_node_and_stays_off_the_server() 
 
     commit(STACK, &format!("{DOCKERFILE}RUN echo broken-$((2)); false\n"));
     assert_has(&mallory.refused("guest", "main", "the build failed"), &["broken-2"]);
-    commit("service('web', run = exec(['sleep', '9']))", "");
+    commit("service('web', run = exec(['sleep', '9']), volumes = {'data': volume()})", "");
     mallory.refused("guest", "main", "guest/web is not a VM");
 
     mallory.commit(&[("flake.nix", &example_flake(&nixpkgs))]);
     mallory.push("guest/machines", "HEAD:refs/heads/skytest1");
     assert_has(&mallory.ssh(&[], "logs guest/skytest1").stdout, &["skytest1"]);
+
+    let canary = environment.write("canary", "of the node");
+    fs::create_dir_all(environment.path("import/data")).unwrap();
+    std::os::unix::fs::symlink(&canary, environment.path("import/data/disk.ext4")).unwrap();
+    super::run(
+        std::process::Command::new("tar")
+            .args(["-cf", "../import.tar", "data"])
+            .current_dir(environment.path("import")),
+    );
+    environment.ok(["volume", "import", "guest/web/0", "import.tar", "--replace", "--force"]);
+    wait_for("the refusal", || {
+        environment.run(["status", "--json"]).stdout.contains("disk.ext4 is not a regular file")
+    });
 
     let has_built = |directory: &str| cluster.data(directory).join("caches/builds.guest").exists();
     assert!(has_built("agent-n1/builds") && !has_built("s1-git"));

@@ -183,16 +183,18 @@ mod platforms {
         assert!((900..=1_000).contains(&own), "{own} events");
         assert_has(&fleet.ok("bank", &["events", "-n", "1000"]), &["first rollout started"]);
     }
-}
-
-mod platforms {
-    use super::*;
 
     #[test]
     fn a_team_that_fills_the_disk_is_evicted_and_the_space_comes_back() {
         let disk = r#"mkdir -p "$DATA"; mke2fs -q -t ext4 -m 0 "$DATA.disk" 300M; mount -o loop "$DATA.disk" "$DATA""#;
         let fleet = Fleet::start_after("", disk);
-        fleet.apply("bank", r#"boxed("db", volumes = {"data": volume()})"#);
+        // Its deleted file is there before the others begin, and is no reason to evict it.
+        let temporary = "exec 3> /sort; rm /sort; head -c 30000000 /dev/zero >&3";
+        fleet.apply(
+            "bank",
+            &format!(r#"boxed("db", "{temporary}", volumes = {{"data": volume()}}, memory = "256MiB")"#),
+        );
+        std::thread::sleep(std::time::Duration::from_secs(25));
         let declare = |revision: usize| {
             let settings = format!(r#"volumes = {{"data": volume()}}, env = {{"R": "{revision}"}}, memory = "512MiB""#);
             // A signal that can be ignored would leave it minutes to write.
@@ -214,6 +216,9 @@ mod platforms {
             wait_for("free space", || fleet.exec("bank", "db", write).starts_with("written"));
         }
         declare(attacks.len());
+        fleet.exec("shop", "web", "exec 3> /big; rm /big; cat /dev/zero >&3; sleep 60");
+        fleet.until_status_has("shop", "evicted: it was filling");
+        declare(attacks.len() + 1);
         assert_eq!(fleet.exec("shop", "web", "head -c 4 $VOLUME_DATA/a"), "row\n");
         let status = fleet.cluster.environment.json(["status", "--json"]);
         assert_eq!(service(&status, "bank/db")["replicas"][0]["restarts"], 0, "{status:#}");

@@ -185,16 +185,24 @@ pub fn bytes_and_inodes(directory: &Path, timeout: Duration) -> io::Result<[u64;
     Ok([bytes, inodes])
 }
 
-/// Returns the disk space of the files that are deleted, but open in one of `processes`, in bytes. Each is a directory of `/proc`.
+/// Returns the disk space of the files that are deleted, but open or mapped in one of `processes`, in bytes. Each is a directory of
+/// `/proc`. Only root sees mapped files.
 pub fn deleted_bytes(processes: impl IntoIterator<Item = PathBuf>) -> u64 {
+    let lists = processes.into_iter().flat_map(|process| ["fd", "map_files"].map(|list| process.join(list)));
     // Processes exit and close files meanwhile.
-    let open =
-        processes.into_iter().flat_map(|process| fs::read_dir(process.join("fd")).into_iter().flatten().flatten());
+    let open = lists.flat_map(|list| fs::read_dir(list).into_iter().flatten().flatten());
     let is_deleted = |link: &fs::DirEntry| {
-        let target = fs::read_link(link.path()).unwrap_or_default().into_os_string();
-        target.as_bytes().ends_with(b" (deleted)") && !target.as_bytes().starts_with(b"/memfd:")
+        fs::read_link(link.path()).is_ok_and(|target| target.as_os_str().as_bytes().ends_with(b" (deleted)"))
     };
+    // Shared memory is a deleted file of the same device as a memfd, and counts against the limit on memory.
+    #[cfg(target_os = "linux")]
+    let memory = rustix::fs::memfd_create("probe", rustix::fs::MemfdFlags::CLOEXEC)
+        .ok()
+        .and_then(|probe| Some(File::from(probe).metadata().ok()?.dev()));
+    #[cfg(not(target_os = "linux"))]
+    let memory = None;
     let files = open.filter(is_deleted).filter_map(|link| fs::metadata(link.path()).ok());
+    let files = files.filter(|file| Some(file.dev()) != memory);
     let mut seen = HashSet::new();
     let deleted = files.filter(|file| file.is_file() && file.nlink() == 0 && seen.insert((file.dev(), file.ino())));
     deleted.fold(0, |sum, file| sum.saturating_add(file.blocks().saturating_mul(BLOCK)))

@@ -3,10 +3,10 @@
 //! Nothing is stopped while a disk has its *reserve* free. Below that, two rules apply:
 //!
 //! - A team that has taken more of the reserve than is left, and at least a quarter of it, is evicted: those of its replicas that have
-//!   grown the most are killed. That deletes their writable layers, and frees what their volumes have preallocated.
+//!   grown the most are killed. That deletes their writable layers, and frees what their volumes have preallocated. A team that
+//!   keeps more than the whole reserve outside its volumes is evicted even if it does not grow, because that frees the space.
 //! - A replica is stopped if one of its volumes exceeds its declared size by more than a tenth of what is left.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -27,9 +27,11 @@ use crate::volumes::MEASURE_TIMEOUT;
 const MAX_WRITE_RATE: f64 = 8e9;
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum measurement interval without disk pressure.
+/// The bounds of the measurement interval without disk pressure.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
-/// The time for which an evicted replica stays stopped unless it gets a new revision. It is the kubelet's pressure transition period.
+const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The time for which a replica whose eviction has freed space stays stopped, unless a user starts it.
+/// It is the kubelet's pressure transition period.
 const EVICTION_TIME: Duration = Duration::from_secs(300);
 
 /// An amount of disk space: bytes and inodes.
@@ -50,9 +52,12 @@ pub(crate) enum Place {
 pub(crate) struct Writer {
     /// `None` for an operator's service without a namespace, which is never evicted.
     pub(crate) team: Option<String>,
-    pub(crate) revision: Revision,
+    /// Changes when a user asks for another start: by a new revision, a restart or a one-off command.
+    pub(crate) start: Revision,
     /// The declared size of a volume.
     pub(crate) size: Option<Bytes>,
+    /// True for a volume that is about to be created.
+    pub(crate) is_new: bool,
     /// True once an eviction has ended all processes that use a volume.
     pub(crate) has_exited: bool,
 }
@@ -123,18 +128,32 @@ impl Disks {
 struct Usage {
     writer: Writer,
     used: Space,
-    /// The usage before the disk came under pressure, or else the first that was measured.
+    /// The usage before the disk came under pressure. For what the agent has found under pressure, it is the first that was measured.
     baseline: Option<Space>,
     /// The time that the last measurement took.
     cost: Duration,
-    /// The time of its eviction, and the revision that it had.
+    /// The time before which it is measured only under pressure.
+    due: Option<Instant>,
+    /// The time of its eviction, and the [`Writer::start`] that it had.
     eviction: Option<(Instant, Revision)>,
-    is_trimmed: bool,
+    /// Its usage when it was started again while its team still had too much, so that the team can delete files.
+    probation: Option<Space>,
+    /// The usage of an evicted volume before its preallocated space was freed; `None` until then.
+    untrimmed: Option<Space>,
 }
 
 impl Usage {
     const fn new(writer: Writer) -> Self {
-        Self { writer, used: [0, 0], baseline: None, cost: Duration::ZERO, eviction: None, is_trimmed: false }
+        Self {
+            writer,
+            used: [0, 0],
+            baseline: None,
+            cost: Duration::ZERO,
+            due: None,
+            eviction: None,
+            probation: None,
+            untrimmed: None,
+        }
     }
 
     fn growth(&self, resource: usize) -> u64 {
@@ -146,6 +165,8 @@ impl Usage {
 struct DiskGuard {
     places: BTreeMap<Place, Usage>,
     disks: Disks,
+    /// True once it knows the replicas that the agent has adopted.
+    has_started: bool,
 }
 
 impl DiskGuard {
@@ -156,8 +177,12 @@ impl DiskGuard {
             writers.contains_key(place) || matches!(place, Place::Volume(_)) && usage.growth(BYTES) > 0
         });
         for (place, writer) in writers {
-            self.places.entry(place.clone()).or_insert_with(|| Usage::new(writer.clone())).writer = writer.clone();
+            // A replica may fill the disk before it is first measured.
+            let is_empty = if let Place::Volume(_) = place { writer.is_new } else { self.has_started };
+            let new = || Usage { baseline: is_empty.then_some([0, 0]), ..Usage::new(writer.clone()) };
+            self.places.entry(place.clone()).or_insert_with(new).writer = writer.clone();
         }
+        self.has_started = true;
     }
 
     /// Measures all places. `report` gets interim verdicts, so that a volume with millions of files delays no eviction.
@@ -165,19 +190,26 @@ impl DiskGuard {
         let ephemeral = EphemeralStorage::list(dirs);
         let mut order: Vec<Place> = self.places.keys().cloned().collect();
         order.sort_by_key(|place| self.places[place].cost);
+        let count = u32::try_from(order.len()).unwrap_or(u32::MAX);
         for place in order {
             let Some(usage) = self.places.get_mut(&place) else { continue };
             let start = Instant::now();
+            let is_calm = usage.eviction.is_none() && !Disks::now(dirs).0[Disks::index(&place)].is_under_pressure();
+            if is_calm && usage.due.is_some_and(|due| start < due) {
+                continue;
+            }
             let directories = match &place {
                 Place::Volume(id) => vec![dirs.volume(*id).data()],
                 Place::Ephemeral(id) => ephemeral.directories(id),
             };
-            if usage.eviction.is_some() && usage.writer.has_exited && !std::mem::replace(&mut usage.is_trimmed, true) {
+            if usage.eviction.is_some() && usage.writer.has_exited && usage.untrimmed.is_none() {
+                usage.untrimmed = Some(usage.used);
                 let trimmed = directories.iter().try_for_each(|directory| release_preallocated(directory));
                 trimmed
                     .unwrap_or_else(|error| tracing::warn!(%error, "cannot free the preallocated space of {place:?}"));
             }
-            let measured = directories.iter().try_fold([0, 0], |sum: Space, directory| {
+            let deleted = if let Place::Ephemeral(id) = &place { ephemeral.deleted_bytes(id) } else { 0 };
+            let measured = directories.iter().try_fold([deleted, 0], |sum: Space, directory| {
                 let [bytes, inodes] = bytes_and_inodes(directory, MEASURE_TIMEOUT)?;
                 Ok::<Space, io::Error>([sum[0] + bytes, sum[1] + inodes])
             });
@@ -193,10 +225,14 @@ impl DiskGuard {
                 Err(error) if error.kind() == ErrorKind::QuotaExceeded => usage.used[BYTES] = u64::MAX,
                 Err(error) => tracing::warn!(throttled = true, %error, "cannot measure {place:?}, so it has no limit"),
             }
-            if is_under_pressure && let Place::Ephemeral(id) = &place {
-                usage.used[BYTES] = usage.used[BYTES].saturating_add(ephemeral.deleted_bytes(id));
-            }
             usage.cost = start.elapsed();
+            // Limit the duty cycle of all places together to 1%.
+            usage.due = Some(
+                start
+                    + MEASURE_INTERVAL
+                        .max(usage.cost.saturating_mul(100).saturating_mul(count))
+                        .min(MAX_MEASURE_INTERVAL),
+            );
             if is_under_pressure {
                 report(self.judge(Instant::now()));
             }
@@ -208,13 +244,23 @@ impl DiskGuard {
         let offenders = self.offenders();
         let mut verdict = DiskVerdict::default();
         for (place, usage) in &mut self.places {
-            if offenders.contains(place) {
-                usage.eviction.get_or_insert((now, usage.writer.revision));
-            } else if usage
-                .eviction
-                .is_some_and(|(at, revision)| now >= at + EVICTION_TIME || revision != usage.writer.revision)
-            {
-                (usage.eviction, usage.is_trimmed) = (None, false);
+            let disk = self.disks.0[Disks::index(place)];
+            let is_restarted = usage.eviction.is_some_and(|(_, start)| start != usage.writer.start);
+            if !offenders.contains(place) {
+                usage.probation = None;
+            } else if is_restarted && disk.short().all(|at| disk.free[at] > disk.reserve[at] / 16) {
+                usage.probation = Some(usage.used);
+            }
+            let behaves =
+                |before: Space| disk.short().all(|at| usage.used[at].saturating_sub(before[at]) <= disk.free[at] / 4);
+            // Otherwise the replica would fill the freed space again at once.
+            let has_freed =
+                matches!(place, Place::Ephemeral(_)) || usage.untrimmed.is_some_and(|before| usage.used < before);
+            if offenders.contains(place) && !usage.probation.is_some_and(behaves) {
+                usage.probation = None;
+                usage.eviction.get_or_insert((now, usage.writer.start));
+            } else if is_restarted || !usage.eviction.is_some_and(|(at, _)| has_freed && now < at + EVICTION_TIME) {
+                (usage.eviction, usage.untrimmed) = (None, None);
             }
             verdict.evicted.extend(usage.eviction.map(|_| place.clone()));
             if let (Place::Volume(id), Some(size)) = (place, usage.writer.size)
@@ -222,7 +268,7 @@ impl DiskGuard {
             {
                 verdict.oversized.insert(*id);
                 // A small excess is not what fills the disk.
-                let Disk { free, reserve } = self.disks.0[Disks::index(place)];
+                let Disk { free, reserve } = disk;
                 verdict.stopped.extend((free[BYTES] < reserve[BYTES] && excess > free[BYTES] / 10).then_some(*id));
             }
         }
@@ -238,26 +284,40 @@ impl DiskGuard {
             }
         }
         let mut offenders = BTreeSet::new();
-        for ((_, disk), mut places) in by_team {
+        for ((_, disk), places) in by_team {
             let disk = &self.disks.0[disk];
             for resource in disk.short() {
                 // The minimum spares those who merely happen to write while another fills the disk.
-                let allowance = u128::from(disk.free[resource].max(disk.reserve[resource] / 4));
-                let mut rest: u128 = places.iter().map(|(_, usage)| u128::from(usage.growth(resource))).sum();
-                if rest <= allowance {
-                    continue;
-                }
-                places.sort_by_key(|(_, usage)| Reverse(usage.growth(resource)));
-                for (place, usage) in &places {
-                    if rest > allowance / 4 {
-                        offenders.insert(Place::clone(place));
-                        rest -= u128::from(usage.growth(resource));
-                    }
-                }
+                let (reserve, allowance) =
+                    (disk.reserve[resource], disk.free[resource].max(disk.reserve[resource] / 4));
+                let growth = places.iter().map(|(place, usage)| (usage.growth(resource), *place));
+                offenders.extend(largest(growth.collect(), allowance, allowance / 4));
+                let ephemeral = places.iter().filter(|(place, _)| matches!(place, Place::Ephemeral(_)));
+                offenders.extend(largest(
+                    ephemeral.map(|(place, usage)| (usage.used[resource], *place)).collect(),
+                    reserve,
+                    reserve / 2,
+                ));
             }
         }
         offenders
     }
+}
+
+/// If the `amounts` exceed `limit` together, returns the places with the largest ones, so that the others have at most `target`.
+fn largest(mut amounts: Vec<(u64, &Place)>, limit: u64, target: u64) -> Vec<Place> {
+    let mut rest: u128 = amounts.iter().map(|(amount, _)| u128::from(*amount)).sum();
+    let mut chosen = Vec::new();
+    if rest > limit.into() {
+        amounts.sort();
+        while rest > target.into()
+            && let Some((amount, place)) = amounts.pop()
+        {
+            rest -= u128::from(amount);
+            chosen.push(place.clone());
+        }
+    }
+    chosen
 }
 
 /// Measures the places of `writers`, and reports each change of the verdict to the agent's loop until that exits.
@@ -290,10 +350,10 @@ pub(crate) async fn guard_disks(
             state = spawn_blocking(measure).await.ok()?;
             // The next comparison must include what was written during the measurement.
             state.0.disks = disks;
-            // Limit the duty cycle to 1%, or 10% under disk pressure.
+            // Under disk pressure, limit the duty cycle to 10%.
             due = match disks.0.iter().any(Disk::is_under_pressure) {
                 true => start + MAX_CHECK_INTERVAL.max(start.elapsed() * 10),
-                false => start + MEASURE_INTERVAL.max(start.elapsed() * 100),
+                false => Instant::now() + MEASURE_INTERVAL,
             };
         }
         let free = disks.0.iter().filter(|disk| disk.reserve[BYTES] > 0).map(|disk| disk.free[BYTES]).min();
@@ -311,14 +371,11 @@ mod tests {
         let usage = |(replica, growth): &(&str, u64)| {
             let id: ReplicaId = replica.parse().unwrap();
             let team = id.service.namespace().map(str::to_owned);
-            let writer = Writer { team, revision: Revision::of("1"), size: None, has_exited: false };
-            (
-                Place::Ephemeral(id),
-                Usage { used: [5_000 + growth, 0], baseline: Some([5_000, 0]), ..Usage::new(writer) },
-            )
+            let writer = Writer { team, start: Revision::of("1"), size: None, is_new: false, has_exited: false };
+            (Place::Ephemeral(id), Usage { used: [150 + growth, 0], baseline: Some([150, 0]), ..Usage::new(writer) })
         };
         let disks = Disks([Disk { free: [free, 0], reserve: [400, 0] }; 2]);
-        DiskGuard { places: replicas.iter().map(usage).collect(), disks }
+        DiskGuard { places: replicas.iter().map(usage).collect(), disks, has_started: true }
     }
 
     fn evicted(guard: &mut DiskGuard, now: Instant) -> String {
@@ -332,7 +389,29 @@ mod tests {
         assert_eq!(at(400, &[("shop/web/0", 9_000)]), "", "the reserve is intact");
         assert_eq!(at(210, &[("shop/web/0", 190)]), "");
         assert_eq!(at(0, &[("shop/web/0", 900), ("shop/db/0", 9), ("bank/db/0", 90), ("own/0", 900)]), "shop/web/0");
-        assert_eq!(at(190, &[("shop/web/0", 105), ("shop/web/1", 105)]), "shop/web/0 shop/web/1");
+        assert_eq!(at(90, &[("shop/web/0", 49), ("shop/web/1", 49)]), "");
+        assert_eq!(at(90, &[("shop/web/0", 49), ("shop/web/1", 52)]), "shop/web/0 shop/web/1");
+        let idle = [("shop/web/0", 0), ("shop/web/1", 0), ("shop/web/2", 0), ("bank/db/0", 0)];
+        assert_eq!(at(390, &idle), "shop/web/1 shop/web/2", "together they hold more than the reserve");
+    }
+
+    #[test]
+    fn a_new_replica_has_no_head_start_and_an_adopted_one_is_not_blamed() {
+        let directory = tempfile::tempdir().unwrap();
+        let dirs = DataDir::new(directory.path());
+        let mut guard = DiskGuard::default();
+        let mut writers = BTreeMap::new();
+        for (replica, baseline) in [("shop/old/0", None), ("shop/new/0", Some([0, 0]))] {
+            let id: ReplicaId = replica.parse().unwrap();
+            std::fs::create_dir_all(dirs.replica(&id).work()).unwrap();
+            let team = Some("shop".to_owned());
+            let writer = Writer { team, start: Revision::of("1"), size: None, is_new: false, has_exited: false };
+            writers.insert(Place::Ephemeral(id.clone()), writer);
+            guard.set_writers(&writers);
+            assert_eq!(guard.places[&Place::Ephemeral(id)].baseline, baseline);
+        }
+        guard.measure(&dirs, drop);
+        assert!(guard.places.values().all(|usage| usage.used[1] == 1));
     }
 
     #[test]
@@ -341,8 +420,23 @@ mod tests {
         let mut guard = guard(0, &[("shop/web/0", 900), ("bank/web/0", 900)]);
         assert_eq!(evicted(&mut guard, start), "bank/web/0 shop/web/0");
         guard.disks.0[1].free[BYTES] = 1_800;
-        guard.places.values_mut().next().unwrap().writer.revision = Revision::of("2");
+        guard.places.values_mut().next().unwrap().writer.start = Revision::of("2");
         assert_eq!(evicted(&mut guard, start + EVICTION_TIME / 2), "shop/web/0");
         assert_eq!(evicted(&mut guard, start + EVICTION_TIME), "");
+    }
+
+    #[test]
+    fn a_restart_lets_a_team_delete_files_but_not_write_on() {
+        let now = Instant::now();
+        let mut guard = guard(180, &[("shop/web/0", 220)]);
+        let mut after = |start: &str, written: u64| {
+            let usage = guard.places.values_mut().next().unwrap();
+            usage.writer.start = Revision::of(start);
+            usage.used[BYTES] += written;
+            guard.disks.0[1].free[BYTES] -= written;
+            !evicted(&mut guard, now).is_empty()
+        };
+        assert_eq!([after("1", 0), after("2", 0), after("2", 30), after("2", 30)], [true, false, false, true]);
+        assert_eq!([after("3", 0), after("3", 100), after("4", 0)], [false, true, true], "too little is left");
     }
 }

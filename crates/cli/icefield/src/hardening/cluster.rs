@@ -1,7 +1,7 @@
 //! Section 3: settings that an admin makes for the whole cluster.
 
 use icefield_api::{AuditEntry, CaStatus, JoinTokenStatus, Role, UserTokenStatus};
-use icefield_spec::{Isolation, Millis, Spec, SystemUser, Timestamp, Unit};
+use icefield_spec::{Isolation, Millis, Quota, Spec, SystemUser, Timestamp, Unit};
 
 use super::{Finding, Outcome};
 use crate::commands::install::hosting::DEPLOYER;
@@ -62,19 +62,17 @@ fn trusted_teams(spec: Option<&Spec>) -> Finding {
     )
 }
 
-/// States the level of each team, and fails for what still runs from before its namespace had VMs.
+/// Names the two levels of isolation. Only a quota keeps untrusted code from hoarding a node's disk.
 fn isolation(spec: Option<&Spec>) -> Finding {
-    let has_vms = |namespace: &str| {
-        spec.and_then(|spec| spec.namespaces.get(namespace)).is_some_and(|quota| quota.isolation == Isolation::Vm)
-    };
-    let units = spec.into_iter().flat_map(Spec::units);
-    let outside = units.filter(|(name, unit)| name.namespace().is_some_and(has_vms) && unit.run.vm().is_none());
+    let namespaces = spec.into_iter().flat_map(|spec| &spec.namespaces).filter(|(_, quota)| quota.team.is_none());
+    let unbounded =
+        namespaces.filter(|(_, quota)| quota.isolation == Isolation::Vm && !quota.resources.contains_key("disk"));
     Finding::new(
         "3.8",
-        "Namespaces with isolation = \"vm\", for untrusted code, run only VMs; others share a kernel, for teams of one organisation",
-        Outcome::Fail,
-        outside.map(|(name, _)| format!("{name} shares the kernel of its nodes")).collect(),
-        "deploy it again, or remove it",
+        "Teams of one organisation share a kernel; untrusted code has isolation = \"vm\" and a disk quota",
+        Outcome::Warn,
+        unbounded.map(|(name, _)| format!("the namespace {name} can declare volumes of any size")).collect(),
+        "namespace(NAME, resources = {\"disk\": …})",
     )
 }
 
@@ -118,11 +116,14 @@ fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
 fn quotas(spec: Option<&Spec>) -> Finding {
     let namespaces = spec.into_iter().flat_map(|spec| &spec.namespaces);
     let unbounded = namespaces.filter(|(_, quota)| quota.cpu.is_none() || quota.memory.is_none());
+    let resource = |quota: &Quota| if quota.memory.is_none() { "memory" } else { "CPU" };
     Finding::new(
         "3.3",
         "Every namespace has a CPU and memory quota",
         Outcome::Warn,
-        unbounded.map(|(name, _)| format!("the namespace {name} can use all node capacity")).collect(),
+        unbounded
+            .map(|(name, quota)| format!("the namespace {name} can use all {} of the nodes", resource(quota)))
+            .collect(),
         "namespace(NAME, cpu = …, memory = …)",
     )
 }
@@ -188,7 +189,7 @@ fn root_services(spec: Option<&Spec>) -> Finding {
 #[cfg(test)]
 mod tests {
     use icefield_api::{AuditRecord, JoinRole, SCHEMA};
-    use icefield_spec::{Bytes, Cpu, Name, Quota, Run, Service};
+    use icefield_spec::{Bytes, Cpu, Name, Run, Service};
 
     use super::*;
 
@@ -252,7 +253,7 @@ mod tests {
         let run = Run::Exec { command: vec!["web".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(100), Bytes::new(1 << 20));
         unit.user = Some(SystemUser::root());
-        spec.services.insert("guest/web".parse().unwrap(), Service::new(1, unit));
+        spec.services.insert(name("web").into(), Service::new(1, unit));
         let bad = ClusterFacts {
             tokens: vec![UserTokenStatus {
                 ssh_keys: Default::default(),

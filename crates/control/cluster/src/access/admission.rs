@@ -130,15 +130,21 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     found
 }
 
-/// Lists the new and changed units that lack the VM which their namespace requires.
+/// Lists the units that lack the VM which their namespace requires.
 fn outside_vms(before: Option<&Spec>, after: &Spec) -> Vec<String> {
-    let known = |name: &ServiceName| {
-        let before = before?;
-        before.services.get(name).map(|service| &service.unit).or(before.jobs.get(name).map(|job| &job.unit))
-    };
     let check = |(name, unit): (&ServiceName, &Unit)| {
-        let what = missing_vm(after.namespaces.get(name.namespace()?)?, unit)?;
-        (!known(name).is_some_and(|known| is_same_unit(known, unit))).then(|| format!("{name} {what}"))
+        let namespace = name.namespace()?;
+        let what = missing_vm(after.namespaces.get(namespace)?, unit)?;
+        let was_isolated = before
+            .and_then(|before| before.namespaces.get(namespace))
+            .is_some_and(|quota| quota.isolation == Isolation::Vm);
+        Some(match after.declared_by.get(name) {
+            Some(stack) if !was_isolated => format!(
+                "{name} of the stack {stack} is not a VM, and cannot become one with its data; remove that stack first, or give \
+                 the team a new namespace with isolation = \"vm\""
+            ),
+            _ => format!("{name} {what}"),
+        })
     };
     after.units().filter_map(check).collect()
 }
@@ -343,16 +349,18 @@ mod tests {
 
     #[test]
     fn nobody_adds_anything_but_vms_to_an_untrusted_namespace() {
-        let state = Sample::with(&["n1"], &declared(&[])).state;
         let mut spec = declared(&[]);
+        let state = Sample::with(&["n1"], &spec).state;
         spec.namespaces.insert(name("shop"), Quota { isolation: Isolation::Vm, ..Quota::default() });
+        let refusal = check_admission(&state, &spec, &BTreeSet::new()).unwrap_err();
+        assert_eq!(refusal.details.len(), 2, "its host processes would keep running: {refusal:?}");
+        spec.services.remove("shop/api");
         for author in [BTreeSet::new(), [name("shop")].into()] {
             let mut check = |run| {
                 spec.services.get_mut("shop/web").unwrap().unit.run = run;
                 check_admission(&state, &spec, &author).map_err(|refusal| refusal.details.join("\n"))
             };
             let container = Container::new(Image::Registry("a".into()));
-            // "shop/api" is a host process from before.
             check(Run::Container(Container { vm: Some(Default::default()), ..container.clone() }.into())).unwrap();
             for run in [Run::Container(container.into()), Run::Exec { command: vec!["other".into()] }] {
                 assert!(check(run).unwrap_err().contains("shop/web is not a VM"));

@@ -39,7 +39,7 @@ fn package_for_vms(spec: &mut Spec, project: &Path) -> Result<(), CommandError> 
                 "{name} runs in a VM, so its bind({:?}) must be a directory",
                 bind.path
             ))
-            .hint("use file() for a single file"));
+            .hint("mount the file's directory, copy it into the image, or use file()"));
         }
         unit.run.for_each_container_mut(|container| {
             for mount in container.mounts.values_mut() {

@@ -40,7 +40,7 @@ const SOCKET: &str = "socket";
 /// The interval at which the endpoint checks whether the server has a new certificate.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What an endpoint serves to the network.
+/// The sockets and keys with which an endpoint serves the network.
 #[derive(Debug)]
 pub struct Listener {
     /// The socket for SSH.

@@ -90,6 +90,11 @@ impl Pipeline<'_> {
         if session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled.into());
         }
+        if let Err(error) = &response
+            && error.kind() == io::ErrorKind::ConnectionAborted
+        {
+            return Err(CommandError::new(error.to_string()));
+        }
         let end = || session.wait(async { tokio::time::timeout_at(deadline.into(), node.end()).await });
         let has_succeeded = response.is_ok() && end().is_ok_and(|end| end.is_ok_and(|end| end.code == 0));
         worker_result((response, has_succeeded), BUILD_FAILED)
@@ -124,20 +129,21 @@ struct NodeOutput<'a, S> {
 
 impl<S: Stream<Item = Result<Bytes, SessionError>> + Unpin> Read for NodeOutput<'_, S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let aborted = |reason| io::Error::new(io::ErrorKind::ConnectionAborted, reason);
         while self.chunk.is_empty() {
             if self.session.stop.load(Ordering::Relaxed) || self.is_over.load(Ordering::Relaxed) {
                 return Err(io::Error::other("cancelled"));
             } else if Instant::now() > self.deadline {
-                return Err(io::Error::other("timed out waiting for the node"));
+                return Err(aborted("timed out waiting for the node that builds"));
             } else if is_disk_low(&self.session.packages()) {
-                return Err(io::Error::other("the server is running out of disk space"));
+                return Err(aborted("the server is running out of disk space"));
             }
             match self
                 .session
                 .wait(async { tokio::time::timeout(Duration::from_millis(200), self.chunks.next()).await })
             {
                 Ok(Some(chunk)) => {
-                    self.chunk = chunk.map_err(|_| io::Error::other("lost the connection to the node"))?
+                    self.chunk = chunk.map_err(|_| aborted("lost the connection to the node that builds"))?
                 }
                 Ok(None) => return Ok(0),
                 Err(_) => {}

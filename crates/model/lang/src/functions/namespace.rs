@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_spec::{Bytes, Egress, EgressRule, Isolation, Name, Quota, Run, Service, Unit, VmSettings, VolumeSource};
+use icefield_spec::{
+    Bytes, Egress, EgressRule, Isolation, Name, Quota, Rules, Run, Service, Unit, VmSettings, VolumeSource,
+};
 
 use super::resource::resources;
 use super::{Function, Outcome};
@@ -119,21 +121,40 @@ pub(crate) fn isolate(session: &Session<'_>) {
     let spec = &mut session.declarations.borrow_mut().spec;
     let fleet = session.team.map_or(&*spec, |team| &team.applied);
     let taints: BTreeSet<String> = fleet.machines().flat_map(|machine| machine.taints.clone()).collect();
-    let services =
-        spec.services.values_mut().map(|service| (&service.namespace, &mut service.rules, &mut service.unit));
-    let jobs = spec.jobs.values_mut().map(|job| (&job.namespace, &mut job.rules, &mut job.unit));
-    let mut converted: BTreeSet<&Name> = BTreeSet::new();
-    for (namespace, rules, unit) in services.chain(jobs) {
-        let Some(namespace) = namespace else { continue };
+    let mut users: BTreeMap<(Name, Name), u32> = BTreeMap::new();
+    let services = spec.services.values().map(|service| (&service.namespace, &service.unit, service.max_replicas()));
+    for (namespace, unit, replicas) in services.chain(spec.jobs.values().map(|job| (&job.namespace, &job.unit, 1))) {
+        for volume in unit.shared_volumes().filter_map(|volume| Some((namespace.clone()?, volume.clone()))) {
+            let count = users.entry(volume).or_default();
+            *count = count.saturating_add(replicas);
+        }
+    }
+    let mut converted = BTreeSet::new();
+    let mut convert = |namespace: &Option<Name>, rules: &mut Rules, unit: &mut Unit| {
+        let Some(namespace) = namespace else { return };
         let quota = session.team.map_or_else(|| spec.namespaces.get(namespace), |team| team.quota());
-        let Some(quota) = quota.filter(|quota| quota.isolation == Isolation::Vm) else { continue };
+        let Some(quota) = quota.filter(|quota| quota.isolation == Isolation::Vm) else { return };
         if rules.tolerate.is_empty() {
             rules.tolerate = quota.taints.intersection(&taints).cloned().collect();
         }
+        for volume in unit.volumes.values_mut().filter(|volume| volume.source.is_host()) {
+            // Compose files and generated ones share all their volumes, which a disk cannot be.
+            volume.shared.take_if(|name| users[&(namespace.clone(), name.clone())] <= 1);
+            // It then counts against a quota.
+            volume.size.get_or_insert(VmSettings::VOLUME_SIZE);
+        }
         if run_as_vm(unit) {
-            converted.insert(namespace);
+            converted.insert(namespace.clone());
+        }
+    };
+    for service in spec.services.values_mut() {
+        let has_default_deadline = service.update.deadline == service.update.deadline_for(&service.unit);
+        convert(&service.namespace, &mut service.rules, &mut service.unit);
+        if has_default_deadline {
+            service.update.deadline = service.update.deadline_for(&service.unit);
         }
     }
+    spec.jobs.values_mut().for_each(|job| convert(&job.namespace, &mut job.rules, &mut job.unit));
     let note = |namespace| format!("namespace {namespace} has isolation = \"vm\", so its containers run as VMs");
     session.notes.borrow_mut().extend(converted.into_iter().map(note));
 }

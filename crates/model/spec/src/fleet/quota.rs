@@ -43,7 +43,7 @@ pub struct Quota {
     /// The destinations outside the cluster network that its sandboxes, builds and log sinks may connect to.
     #[serde(skip_serializing_if = "Egress::is_default")]
     pub egress: Egress,
-    /// What separates its code from that of other teams.
+    /// The boundary between its code and that of other teams.
     #[serde(skip_serializing_if = "Isolation::is_default")]
     pub isolation: Isolation,
     /// True if its deployers may run workloads without a sandbox. This trusts them with the nodes.

@@ -90,6 +90,8 @@ pub struct VmSettings {
 impl VmSettings {
     /// The default of [`Self::boot_timeout`]: two minutes, which is enough without KVM.
     pub const BOOT_TIMEOUT: Millis = Millis::new(120_000);
+    /// The size of a volume's disk, unless the volume declares one.
+    pub const VOLUME_SIZE: crate::Bytes = crate::Bytes::new(1 << 30);
     /// The maximum number of vCPUs. Firecracker allows no more.
     pub const MAX_VCPUS: u8 = 32;
 

@@ -84,10 +84,10 @@ impl Run {
             "microvm-qemu" => "QEMU, mke2fs and ip (Debian: apt install qemu-system-x86 e2fsprogs iproute2)",
             "microvm-firecracker" => "Firecracker, /dev/kvm, mke2fs and ip",
             "container-qemu" => {
-                "Podman, QEMU, mke2fs, ip, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
+                "Podman, QEMU, mke2fs, ip, and a readable kernel (the running one in /boot, or $ICEFIELD_GUEST_KERNEL)"
             }
             "container-firecracker" => {
-                "Podman, Firecracker, /dev/kvm, mke2fs, ip, and a kernel that it can read (in /boot, or $ICEFIELD_GUEST_KERNEL)"
+                "Podman, Firecracker, /dev/kvm, mke2fs, ip, and a readable kernel (the running one in /boot, or $ICEFIELD_GUEST_KERNEL)"
             }
             _ => return None,
         })

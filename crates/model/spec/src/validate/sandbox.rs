@@ -199,7 +199,7 @@ impl Check<'_> {
             .filter(|(_, one)| one.shared.is_some() || !one.source.is_host() && !one.source.is_exclusive());
         if let Some((name, _)) = shared.next() {
             let message = format!("the volume {name} would be a disk, which two virtual machines cannot share");
-            self.report(&at, message).help = Some("remove shared".into());
+            self.report(&at, message).help = Some("give it to one service with one replica".into());
         }
     }
 }

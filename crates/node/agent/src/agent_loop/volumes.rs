@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use icefield_api::{ReplicaReport, VolumeFault, VolumeInventory, VolumeOwner};
-use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId, VolumeId};
+use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, Preparation, ReplicaId, VolumeId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
-use icefield_spec::{Name, Unit};
+use icefield_spec::{Name, Revision, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -104,7 +104,7 @@ impl AgentLoop {
             for place in evicted {
                 held.extend(writers_of(node_config, place).map(|(id, key)| {
                     let what = key.map_or("files outside its volumes".to_owned(), |key| format!("its volume {key:?}"));
-                    (id.clone(), format!("evicted: it was filling the node's disk with {what}"))
+                    (id.clone(), format!("evicted: it was filling the node's disk with {what}; `icefield service restart {id}` starts it again"))
                 }));
             }
             for (id, key) in stopped.iter().flat_map(|volume| keys_of(node_config, *volume)) {
@@ -139,14 +139,18 @@ impl AgentLoop {
             let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
             // Without root, the agent can neither read all files of containers nor keep teams apart.
             let team = self.teams.of(&id.service).filter(|_| self.launcher.drivers.host.separates_users);
-            let writer = Writer { team, revision: replica.revision, size: None, has_exited: false };
+            let start = Revision::of(&(replica.revision, replica.restart, replica.held));
+            let writer = Writer { team, start, size: None, is_new: false, has_exited: false };
             for (key, volume) in &replica.volumes {
                 // The volume of a virtual machine is a disk image, which cannot outgrow its size.
                 let size = unit.volumes.get(key).and_then(|volume| volume.size).filter(|_| unit.run.vm().is_none());
                 let place = Place::Volume(volume.id);
                 if size.is_some() || writer.team.is_some() {
                     let has_exited = self.volume_scans.verdict.evicted.contains(&place) && is_unused(volume.id);
-                    writers.insert(place, Writer { size, has_exited, ..writer.clone() });
+                    let is_new = volume.preparation == Some(Preparation::Create);
+                    // Any user of a shared volume may be restarted.
+                    let start = writers.get(&place).map_or(start, |other: &Writer| Revision::of(&(other.start, start)));
+                    writers.insert(place, Writer { start, size, is_new, has_exited, ..writer.clone() });
                 }
             }
             if writer.team.is_some() && unit.run.is_sandboxed() {

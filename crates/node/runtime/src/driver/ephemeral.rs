@@ -1,6 +1,7 @@
 //! The disk space that replicas take outside their volumes.
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -19,6 +20,8 @@ pub struct EphemeralStorage<'a> {
     /// The writable layers and the scratch directories, each with a name that begins with that of its run, such as `shop.web-3-7`.
     of_runs: Vec<(String, PathBuf)>,
     processes: OnceCell<Vec<Entry>>,
+    /// The processes outside the agent's PID namespace, each with its own.
+    namespaces: OnceCell<Vec<(u32, PathBuf)>>,
 }
 
 impl<'a> EphemeralStorage<'a> {
@@ -28,7 +31,7 @@ impl<'a> EphemeralStorage<'a> {
         // The directory exists only once a replica has needed it.
         let scratch = fs::read_dir(dirs.scratch()).into_iter().flatten().flatten();
         of_runs.extend(scratch.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path())));
-        Self { dirs, of_runs, processes: OnceCell::new() }
+        Self { dirs, of_runs, processes: OnceCell::new(), namespaces: OnceCell::new() }
     }
 
     /// Returns the directories with a replica's logs, scratch space and container layers.
@@ -41,9 +44,26 @@ impl<'a> EphemeralStorage<'a> {
     /// Returns the size in bytes of the deleted files that a replica keeps open. QEMU has what a guest writes to its root in one.
     pub fn deleted_bytes(&self, id: &ReplicaId) -> u64 {
         let Ok(Some(shim)) = lock_holder(&self.dirs.replica(id).lock()) else { return 0 };
-        let processes = descendants(shim, self.processes.get_or_init(table::all).clone());
-        deleted_bytes(processes.iter().map(|process| format!("/proc/{}", process.pid).into()))
+        let all = self.processes.get_or_init(table::all);
+        let below = |ancestor| descendants(ancestor, all.clone()).into_iter().map(|process| process.pid);
+        let mut own: BTreeSet<u32> = below(shim).collect();
+        // A command of `icefield exec` has another shim, but the PID namespace of its container.
+        let namespaces = self.namespaces.get_or_init(|| pid_namespaces(all));
+        let of_replica: BTreeSet<_> =
+            namespaces.iter().filter(|(pid, _)| own.contains(pid)).map(|(_, of)| of).collect();
+        for (pid, _) in namespaces.iter().filter(|(_, namespace)| of_replica.contains(namespace)) {
+            if own.insert(*pid) {
+                own.extend(below(*pid));
+            }
+        }
+        deleted_bytes(own.iter().map(|pid| format!("/proc/{pid}").into()))
     }
+}
+
+fn pid_namespaces(processes: &[Entry]) -> Vec<(u32, PathBuf)> {
+    let of = |pid: u32| Some((pid, fs::read_link(format!("/proc/{pid}/ns/pid")).ok()?));
+    let own = of(std::process::id()).map(|(_, namespace)| namespace);
+    processes.iter().filter_map(|process| of(process.pid)).filter(|(_, other)| Some(other) != own.as_ref()).collect()
 }
 
 /// True for `REPLICA-RUN`, also with the suffix of a task, a pause container or a one-off container.

@@ -98,7 +98,9 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
     wait_for(&disk.device, || Path::new(&disk.device).exists().then_some(()))?;
     create_directory(target)?;
     let flags = if disk.is_volume { MountFlags::empty() } else { MountFlags::RDONLY };
-    mount(&disk.device, target, "ext4", flags, None).context(format_args!("mount {}", disk.target))?;
+    // Deleted files then free the node's disk, too.
+    let options = disk.is_volume.then_some(c"discard");
+    mount(&disk.device, target, "ext4", flags, options).context(format_args!("mount {}", disk.target))?;
     // Only a new disk has this directory, and some databases refuse a volume that is not empty.
     if disk.is_volume
         && fs::remove_dir(target.join("lost+found")).is_ok()

@@ -41,6 +41,9 @@ pub(super) fn repository(
         if holder == source || !is_member || declared.is_some_and(|declared| declared != holder) {
             continue;
         }
+        if declared.is_none() && builds_untrusted_code(state, holder) {
+            continue;
+        }
         let is_kept = age == 0 && !may_replace;
         if !state.is_available(holder) {
             if is_kept {
@@ -61,10 +64,21 @@ pub(super) fn repository(
     Ok(RepositoryRecord::new(new_id, BackupTarget::Node { node: Some(holder) }, None))
 }
 
+/// True if a namespace with `isolation = "vm"` has a taint of `node`, so that an exploit in a build could delete the backups there.
+fn builds_untrusted_code(state: &State, node: &Name) -> bool {
+    let Some(spec) = state.spec.as_deref() else { return false };
+    let Some(node) = spec.fleet_node(node.as_str()).filter(|node| !node.machine.taints.is_empty()) else {
+        return false;
+    };
+    let mut untrusted = spec.namespaces.values().filter(|quota| quota.isolation == icefield_spec::Isolation::Vm);
+    untrusted.any(|quota| !quota.taints.is_disjoint(&node.machine.taints))
+}
+
 /// Returns another node than `source`, preferably one that is likely to stay. The ID spreads repositories over equally good nodes.
 fn choose_holder<'a>(state: &'a State, source: &Name, id: RepositoryId) -> Option<&'a Name> {
     let spec = state.spec.as_deref()?;
     let others = state.nodes.iter().filter(|(node, _)| *node != source && state.is_available(node));
+    let others = others.filter(|(node, _)| !builds_untrusted_code(state, node));
     let ranked = others.map(|(node, record)| {
         let is_in_pool = !spec.nodes.contains_key(node);
         ((state.node_conditions.has_full_disk(node), record.draining, is_in_pool, record.link.behind_nat), node)

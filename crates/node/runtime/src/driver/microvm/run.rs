@@ -136,6 +136,10 @@ fn max_disk_size(directory: &Path) -> io::Result<Bytes> {
 /// Creates the disk of a volume, or enlarges it to `size`. Growing its file system is up to the guest.
 fn prepare_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     let disk = volume_disk(directory);
+    // An import, or an earlier revision without a VM, could have put a link to a file of the node there.
+    if disk.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("disk.ext4 is not a regular file"));
+    }
     // An I/O error must not pass for a missing disk.
     if disk.try_exists()? {
         let file = File::options().write(true).open(&disk)?;

@@ -18,8 +18,6 @@ use crate::network::{Attachment, MONITOR_ADDRESS, hosts_file};
 
 /// The memory overhead of the monitor and the VMM.
 const MEMORY_OVERHEAD: Bytes = Bytes::new(192 << 20);
-/// The size of a volume's disk, unless the volume declares one.
-const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 
 /// The settings of one run of a virtual machine.
 #[derive(Debug, Serialize, Deserialize)]
@@ -131,8 +129,10 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
     let files = BootFiles::of(host, unit, launch.system)?;
     let mut volumes = BTreeMap::new();
     for (name, volume) in &unit.volumes {
-        volumes
-            .insert(name.as_str(), Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
+        volumes.insert(
+            name.as_str(),
+            Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VmSettings::VOLUME_SIZE)),
+        );
     }
     let is_persistent = matches!(&unit.run, Run::Microvm(machine) if machine.persistent);
     let persistent_root = if is_persistent { volumes.remove(Microvm::STATE_VOLUME) } else { None };
