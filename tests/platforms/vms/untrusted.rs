@@ -62,7 +62,7 @@ fn untrusted_code_runs_in_vms_builds_on_its_own_node_and_stays_off_the_server() 
     let declare = |taints: &str| {
         let fleet = format!(
             "cluster('c')\nnode('s1', cpu = 32, memory = '64GiB')\nnode('n1', cpu = 4, memory = '4GiB', taints = {taints})\n\
-             namespace('guest', isolation = 'vm', taints = {taints})\npush(vm_memory = '256MiB')\n"
+             namespace('guest', isolation = 'vm', taints = {taints}, resources = {{'disk': '20GiB'}})\npush(vm_memory = '256MiB')\n"
         );
         environment.write("icefield.star", &fleet);
         environment.ok(["apply", "--yes"]);

@@ -220,6 +220,13 @@ mod platforms {
         fleet.until_status_has("shop", "evicted: it was filling");
         declare(attacks.len() + 1);
         assert_eq!(fleet.exec("shop", "web", "head -c 4 $VOLUME_DATA/a"), "row\n");
+
+        // Real data is never deleted, so the team must be able to.
+        let write = "for file in $(seq 400); do head -c 1000000 /dev/urandom > $VOLUME_DATA/f$file; sleep 0.1; done";
+        fleet.exec("shop", "web", write);
+        fleet.until_status_has("shop", "delete files with `icefield run shop/web");
+        fleet.ok("shop", &["run", "shop/web", "--", "sh", "-c", "rm $VOLUME_DATA/f*"]);
+        wait_for("the replica", || fleet.exec("shop", "web", "ls $VOLUME_DATA") == "a\n");
         let status = fleet.cluster.environment.json(["status", "--json"]);
         assert_eq!(service(&status, "bank/db")["replicas"][0]["restarts"], 0, "{status:#}");
     }

@@ -31,4 +31,4 @@ pub use layer::clean_layer;
 #[cfg(target_os = "linux")]
 pub use mirror::{Mirror, MirrorReceiver, MirrorRecord, MirrorSender, RecordReader, RecordWriter};
 pub use pack::pack;
-pub use unpack::{UnpackError, Unpacked, unpack};
+pub use unpack::{UnpackError, Unpacked, unpack, unpack_as};

@@ -75,6 +75,15 @@ fn a_directory_is_the_same_after_the_copy() {
 }
 
 #[test]
+fn a_sender_cannot_choose_the_name_of_its_copy() {
+    let home = tempfile::tempdir().unwrap();
+    let archive = hostile(&[(b".bashrc", EntryType::Regular, "bad")]);
+    crate::unpack_as(&archive[..], home.path(), "app.log".as_ref(), |_| {}).unwrap();
+    let names: Vec<_> = fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(names, ["app.log"]);
+}
+
+#[test]
 fn nothing_is_written_outside_of_the_destination() {
     let directory = tempfile::tempdir().unwrap();
     let to = directory.path().join("to");

@@ -64,10 +64,29 @@ pub struct Unpacked {
 ///
 /// # Errors
 /// The archive is corrupt or hostile, or a file cannot be written. Files that were complete before stay.
-pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)) -> Result<Unpacked, UnpackError> {
+pub fn unpack(from: impl Read, destination: &Path, skipped: impl FnMut(&str)) -> Result<Unpacked, UnpackError> {
+    unpack_into(from, Tree::open(destination)?, skipped)
+}
+
+/// Like [`unpack`], but a copy in a directory gets `name`. An untrusted sender could otherwise replace any file there, as with scp
+/// (CVE-2019-6111).
+///
+/// # Errors
+/// See [`unpack`].
+pub fn unpack_as(
+    from: impl Read,
+    destination: &Path,
+    name: &OsStr,
+    skipped: impl FnMut(&str),
+) -> Result<Unpacked, UnpackError> {
+    let mut tree = Tree::open(destination)?;
+    tree.top.get_or_insert_with(|| name.as_bytes().to_vec());
+    unpack_into(from, tree, skipped)
+}
+
+fn unpack_into(from: impl Read, mut tree: Tree, mut skipped: impl FnMut(&str)) -> Result<Unpacked, UnpackError> {
     let mut archive = Archive::new(from);
     let mut entries = EntryReader::new(&mut archive).map_err(UnpackError::Read)?;
-    let mut tree = Tree::open(destination)?;
     let mut done = Unpacked::default();
     while let Some(mut item) = entries.next().map_err(UnpackError::Read)? {
         let shown = String::from_utf8_lossy(&item.path).into_owned();

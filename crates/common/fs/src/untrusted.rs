@@ -219,7 +219,10 @@ pub fn release_preallocated(directory: &Path) -> io::Result<()> {
     /// The reservation in bytes up to which a file is left alone.
     const SLACK: u64 = 64 << 10;
     let Some(root) = existing(Handle::open(directory))? else { return Ok(()) };
-    for entry in root.walk()? {
+    // A directory that is too deep must not protect the files beside it.
+    for entry in
+        root.walk()?.filter(|entry| !entry.as_ref().is_err_and(|error| error.kind() == ErrorKind::QuotaExceeded))
+    {
         let (_, handle) = entry?;
         let (length, allocated) = (handle.metadata.len(), handle.metadata.blocks().saturating_mul(BLOCK));
         if !handle.metadata.is_file() || allocated <= SLACK {

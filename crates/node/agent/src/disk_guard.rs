@@ -52,11 +52,13 @@ pub(crate) enum Place {
 pub(crate) struct Writer {
     /// `None` for an operator's service without a namespace, which is never evicted.
     pub(crate) team: Option<String>,
-    /// Changes when a user asks for another start: by a new revision, a restart or a one-off command.
-    pub(crate) start: Revision,
+    /// Changes when a user asks for another start: by a new revision, a restart or a one-off command. `None` for a volume that has no replica.
+    pub(crate) start: Option<Revision>,
     /// The declared size of a volume.
     pub(crate) size: Option<Bytes>,
-    /// True for a volume that is about to be created.
+    /// True if it is to run only a one-off command, and not its program.
+    pub(crate) is_idle: bool,
+    /// True for a volume that this agent has created.
     pub(crate) is_new: bool,
     /// True once an eviction has ended all processes that use a volume.
     pub(crate) has_exited: bool,
@@ -135,7 +137,7 @@ struct Usage {
     /// The time before which it is measured only under pressure.
     due: Option<Instant>,
     /// The time of its eviction, and the [`Writer::start`] that it had.
-    eviction: Option<(Instant, Revision)>,
+    eviction: Option<(Instant, Option<Revision>)>,
     /// Its usage when it was started again while its team still had too much, so that the team can delete files.
     probation: Option<Space>,
     /// The usage of an evicted volume before its preallocated space was freed; `None` until then.
@@ -170,12 +172,8 @@ struct DiskGuard {
 }
 
 impl DiskGuard {
-    /// Takes the places of the node config. A volume that has left it still counts against its team while the pressure lasts.
     fn set_writers(&mut self, writers: &BTreeMap<Place, Writer>) {
-        self.places.retain(|place, usage| {
-            usage.writer.has_exited = false;
-            writers.contains_key(place) || matches!(place, Place::Volume(_)) && usage.growth(BYTES) > 0
-        });
+        self.places.retain(|place, _| writers.contains_key(place));
         for (place, writer) in writers {
             // A replica may fill the disk before it is first measured.
             let is_empty = if let Place::Volume(_) = place { writer.is_new } else { self.has_started };
@@ -245,10 +243,13 @@ impl DiskGuard {
         let mut verdict = DiskVerdict::default();
         for (place, usage) in &mut self.places {
             let disk = self.disks.0[Disks::index(place)];
-            let is_restarted = usage.eviction.is_some_and(|(_, start)| start != usage.writer.start);
+            let is_restarted =
+                usage.eviction.is_some_and(|(_, start)| usage.writer.start.is_some() && start != usage.writer.start);
             if !offenders.contains(place) {
                 usage.probation = None;
-            } else if is_restarted && disk.short().all(|at| disk.free[at] > disk.reserve[at] / 16) {
+            } else if is_restarted
+                && (usage.writer.is_idle || disk.short().all(|at| disk.free[at] > disk.reserve[at] / 4))
+            {
                 usage.probation = Some(usage.used);
             }
             let behaves =
@@ -371,7 +372,14 @@ mod tests {
         let usage = |(replica, growth): &(&str, u64)| {
             let id: ReplicaId = replica.parse().unwrap();
             let team = id.service.namespace().map(str::to_owned);
-            let writer = Writer { team, start: Revision::of("1"), size: None, is_new: false, has_exited: false };
+            let writer = Writer {
+                team,
+                start: Some(Revision::of("1")),
+                size: None,
+                is_idle: false,
+                is_new: false,
+                has_exited: false,
+            };
             (Place::Ephemeral(id), Usage { used: [150 + growth, 0], baseline: Some([150, 0]), ..Usage::new(writer) })
         };
         let disks = Disks([Disk { free: [free, 0], reserve: [400, 0] }; 2]);
@@ -405,7 +413,14 @@ mod tests {
             let id: ReplicaId = replica.parse().unwrap();
             std::fs::create_dir_all(dirs.replica(&id).work()).unwrap();
             let team = Some("shop".to_owned());
-            let writer = Writer { team, start: Revision::of("1"), size: None, is_new: false, has_exited: false };
+            let writer = Writer {
+                team,
+                start: Some(Revision::of("1")),
+                size: None,
+                is_idle: false,
+                is_new: false,
+                has_exited: false,
+            };
             writers.insert(Place::Ephemeral(id.clone()), writer);
             guard.set_writers(&writers);
             assert_eq!(guard.places[&Place::Ephemeral(id)].baseline, baseline);
@@ -420,7 +435,7 @@ mod tests {
         let mut guard = guard(0, &[("shop/web/0", 900), ("bank/web/0", 900)]);
         assert_eq!(evicted(&mut guard, start), "bank/web/0 shop/web/0");
         guard.disks.0[1].free[BYTES] = 1_800;
-        guard.places.values_mut().next().unwrap().writer.start = Revision::of("2");
+        guard.places.values_mut().next().unwrap().writer.start = Some(Revision::of("2"));
         assert_eq!(evicted(&mut guard, start + EVICTION_TIME / 2), "shop/web/0");
         assert_eq!(evicted(&mut guard, start + EVICTION_TIME), "");
     }
@@ -431,12 +446,12 @@ mod tests {
         let mut guard = guard(180, &[("shop/web/0", 220)]);
         let mut after = |start: &str, written: u64| {
             let usage = guard.places.values_mut().next().unwrap();
-            usage.writer.start = Revision::of(start);
+            usage.writer.start = Some(Revision::of(start));
             usage.used[BYTES] += written;
             guard.disks.0[1].free[BYTES] -= written;
             !evicted(&mut guard, now).is_empty()
         };
         assert_eq!([after("1", 0), after("2", 0), after("2", 30), after("2", 30)], [true, false, false, true]);
-        assert_eq!([after("3", 0), after("3", 100), after("4", 0)], [false, true, true], "too little is left");
+        assert_eq!([after("3", 0), after("3", 30), after("4", 0)], [false, true, true], "too little is left");
     }
 }

@@ -92,6 +92,11 @@ pub(crate) trait HardRule: Send + Sync {
         false
     }
 
+    /// True if no change makes a node acceptable that the rule excludes, so that the remedies of other rules would mislead.
+    fn is_beyond_repair(&self) -> bool {
+        false
+    }
+
     /// Caches what the rule needs while its group is placed.
     fn prepare(&self, _state: &mut State) {}
 

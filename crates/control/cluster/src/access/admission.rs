@@ -140,7 +140,7 @@ fn outside_vms(before: Option<&Spec>, after: &Spec) -> Vec<String> {
             .is_some_and(|quota| quota.isolation == Isolation::Vm);
         Some(match after.declared_by.get(name) {
             Some(stack) if !was_isolated => format!(
-                "{name} of the stack {stack} is not a VM, and cannot become one with its data; remove that stack first, or give \
+                "{name} of the stack {stack} is not a VM, and cannot become one with its data; export its volumes and remove the stack, or give \
                  the team a new namespace with isolation = \"vm\""
             ),
             _ => format!("{name} {what}"),

@@ -306,6 +306,8 @@ pub struct ReplicaReport {
 impl ReplicaReport {
     /// The message of a running replica that is held for one-off commands.
     pub const HELD: &str = "its program is stopped for `icefield run`; `icefield service restart` ends that";
+    /// The start of the message of a replica that is stopped because it was filling the disk.
+    pub const EVICTED: &str = "evicted: ";
 }
 
 /// The systemd units of a NixOS container that do not work. Each field has names that are separated by spaces.

@@ -2,11 +2,16 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use super::totals::volumes;
-use crate::{Isolation, Name, Quota, Service};
+use crate::{Amount, Isolation, Name, Quota, Service};
 
 impl Check<'_> {
     pub(super) fn namespace(&mut self, name: &Name, quota: &Quota) {
-        self.check_resource_requests(&format!("namespaces.{name}.resources"), &quota.resources);
+        let (path, mut of_nodes) = (format!("namespaces.{name}.resources"), quota.resources.clone());
+        // A quota of disk space limits the sizes of volumes, also if no node declares its disk.
+        if matches!(of_nodes.get("disk"), Some(Amount::Bytes(_))) && !self.declared.resources.contains_key("disk") {
+            of_nodes.remove("disk");
+        }
+        self.check_resource_requests(&path, &of_nodes);
         if !Service::PRIORITY_RANGE.contains(&quota.max_priority) {
             let (min, max) = Service::PRIORITY_RANGE.into_inner();
             let message = format!("max_priority {} is out of range: must be from {min} to {max}", quota.max_priority);

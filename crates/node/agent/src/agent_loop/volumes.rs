@@ -8,7 +8,7 @@ use icefield_api::{ReplicaReport, VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, Preparation, ReplicaId, VolumeId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
-use icefield_spec::{Name, Revision, Unit};
+use icefield_spec::{Name, Revision, Run, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -102,10 +102,8 @@ impl AgentLoop {
             }
             let DiskVerdict { stopped, evicted, .. } = &self.volume_scans.verdict;
             for place in evicted {
-                held.extend(writers_of(node_config, place).map(|(id, key)| {
-                    let what = key.map_or("files outside its volumes".to_owned(), |key| format!("its volume {key:?}"));
-                    (id.clone(), format!("evicted: it was filling the node's disk with {what}; `icefield service restart {id}` starts it again"))
-                }));
+                let reason = |(id, key): (&ReplicaId, _)| (id.clone(), eviction_reason(node_config, id, key));
+                held.extend(writers_of(node_config, place).map(reason));
             }
             for (id, key) in stopped.iter().flat_map(|volume| keys_of(node_config, *volume)) {
                 let reason = format!("stopped: its volume {key:?} exceeds its size, and the disk is running low");
@@ -134,27 +132,49 @@ impl AgentLoop {
 
     /// Returns the places that the disk guard measures: all of teams, and volumes with a size.
     fn writers(&self, node_config: &NodeConfig, is_unused: impl Fn(VolumeId) -> bool) -> BTreeMap<Place, Writer> {
+        // Without root, the agent can neither read all files of containers nor keep teams apart.
+        let team_of = |service| self.teams.of(service).filter(|_| self.launcher.drivers.host.separates_users);
+        let has_exited =
+            |volume| self.volume_scans.verdict.evicted.contains(&Place::Volume(volume)) && is_unused(volume);
+        // The guard may be too busy to see a volume while it is being created.
+        let before = self.volume_scans.writers.borrow();
+        let was_new = |volume| before.get(&Place::Volume(volume)).is_some_and(|writer| writer.is_new);
         let mut writers = BTreeMap::new();
         for (id, replica) in &node_config.replicas {
             let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
-            // Without root, the agent can neither read all files of containers nor keep teams apart.
-            let team = self.teams.of(&id.service).filter(|_| self.launcher.drivers.host.separates_users);
-            let start = Revision::of(&(replica.revision, replica.restart, replica.held));
-            let writer = Writer { team, start, size: None, is_new: false, has_exited: false };
+            let team = team_of(&id.service);
+            let start = Some(Revision::of(&(replica.revision, replica.restart, replica.held)));
+            let writer = Writer { team, start, size: None, is_idle: replica.held, is_new: false, has_exited: false };
             for (key, volume) in &replica.volumes {
                 // The volume of a virtual machine is a disk image, which cannot outgrow its size.
                 let size = unit.volumes.get(key).and_then(|volume| volume.size).filter(|_| unit.run.vm().is_none());
                 let place = Place::Volume(volume.id);
                 if size.is_some() || writer.team.is_some() {
-                    let has_exited = self.volume_scans.verdict.evicted.contains(&place) && is_unused(volume.id);
-                    let is_new = volume.preparation == Some(Preparation::Create);
+                    let has_exited = has_exited(volume.id);
+                    let is_new = volume.preparation == Some(Preparation::Create) || was_new(volume.id);
                     // Any user of a shared volume may be restarted.
-                    let start = writers.get(&place).map_or(start, |other: &Writer| Revision::of(&(other.start, start)));
-                    writers.insert(place, Writer { start, size, is_new, has_exited, ..writer.clone() });
+                    let other: Option<&Writer> = writers.get(&place);
+                    let start = other.map_or(start, |other| Some(Revision::of(&(other.start, start))));
+                    let is_idle = replica.held || other.is_some_and(|other| other.is_idle);
+                    writers.insert(place, Writer { start, is_idle, size, is_new, has_exited, ..writer.clone() });
                 }
             }
             if writer.team.is_some() && unit.run.is_sandboxed() {
                 writers.insert(Place::Ephemeral(id.clone()), writer);
+            }
+        }
+        // A job may have filled its volume and left before that was measured.
+        for (id, stored) in self.volume_scans.last.iter().flat_map(|scan| &scan.volumes) {
+            if let team @ Some(_) = stored.metadata.as_ref().and_then(|metadata| team_of(&metadata.owner.service)) {
+                let unused = || Writer {
+                    team,
+                    start: None,
+                    size: None,
+                    is_idle: false,
+                    is_new: was_new(*id),
+                    has_exited: has_exited(*id),
+                };
+                writers.entry(Place::Volume(*id)).or_insert_with(unused);
             }
         }
         writers
@@ -280,6 +300,19 @@ fn desired_volumes(node_config: &NodeConfig) -> Vec<DesiredVolume> {
 
 fn users_of(node_config: &NodeConfig, volume: VolumeId) -> impl Iterator<Item = &ReplicaId> {
     keys_of(node_config, volume).map(|(id, _)| id)
+}
+
+/// Returns the message for a replica that has filled the disk with the volume `key`, or with other files.
+fn eviction_reason(node_config: &NodeConfig, id: &ReplicaId, key: Option<&Name>) -> String {
+    let what = key.map_or("files outside its volumes".to_owned(), |key| format!("its volume {key:?}"));
+    let hint = match node_config.unit(id).map(|planned| &*planned.unit) {
+        Some(unit) if unit.once => String::new(),
+        Some(Unit { run: Run::Container(container), .. }) if key.is_some() && container.vm.is_none() => {
+            format!("; delete files with `icefield run {} -- rm FILE`", id.service)
+        }
+        _ => format!("; `icefield service restart {id}` starts it again"),
+    };
+    format!("{}it was filling the node's disk with {what}{hint}", ReplicaReport::EVICTED)
 }
 
 /// Returns the replicas that use `volume`, each with its key there.

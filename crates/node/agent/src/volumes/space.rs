@@ -8,8 +8,11 @@ use rustix::fs::statvfs;
 /// The disk space that a copy must leave free, in bytes. With less, no new replicas would be scheduled on the node.
 const RESERVED_BYTES: u64 = 256 << 20;
 
-/// The number of bytes between two checks of the free space.
-const CHECK_EVERY_BYTES: u64 = 32 << 20;
+/// The number of inodes that a copy must leave free, or a tenth of those of a small disk.
+const RESERVED_INODES: u64 = 32 << 10;
+
+/// The number of bytes between two checks of the free space. An archive has up to 2,048 files in them.
+const CHECK_EVERY_BYTES: u64 = 1 << 20;
 
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
 pub(crate) fn available_space(directory: &Path) -> io::Result<u64> {
@@ -38,6 +41,10 @@ impl<R: Read> Read for SpaceLimitedReader<R> {
             if available_space(&self.directory)? < CHECK_EVERY_BYTES {
                 let message = format!("not enough disk space: {} must stay free", Bytes::new(RESERVED_BYTES));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+            let disk = statvfs(&self.directory)?;
+            if disk.f_favail < RESERVED_INODES.min(disk.f_files / 10) {
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "not enough free inodes on the disk"));
             }
         }
         let read = self.from.read(buffer)?;

@@ -79,6 +79,9 @@ impl Rules<'_> {
         let state = self.state;
         let group = self.group;
         let broken: Vec<_> = self.all.iter().filter(|rule| !rule.admits(state, node)).collect();
+        if let Some(rule) = broken.iter().find(|rule| rule.is_beyond_repair()) {
+            return rule.remedy(&ExcludedNode { state, group, node, only_rule: false }).text;
+        }
         let relabelled = |rule: &&dyn HardRule| {
             let before = broken.iter().take_while(|other| !std::ptr::addr_eq(**other, rule));
             rule.label().is_some_and(|label| before.into_iter().any(|other| other.label() == Some(label)))

@@ -24,6 +24,10 @@ impl HardRule for NoServer {
         true
     }
 
+    fn is_beyond_repair(&self) -> bool {
+        true
+    }
+
     fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("{} is a server, and the namespace has isolation = \"vm\"", state.world.name(node))
     }

@@ -78,9 +78,10 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
         wait_for_exit(&session).await
     };
     let to = to.to_owned();
+    let name = Path::new(path).file_name().unwrap_or(replica.service.name().as_ref()).to_owned();
     let unpacking = tokio::task::spawn_blocking(move || {
         let source = StreamSource { chunks, rest: Bytes::new() };
-        icefield_archive::unpack(source, &to, |path| output::print_to_stderr(&skipped_warning(path)))
+        icefield_archive::unpack_as(source, &to, &name, |path| output::print_to_stderr(&skipped_warning(path)))
     });
     let (ended, unpacked) = tokio::join!(receive, unpacking);
     let unpacked = unpacked.map_err(io::Error::other)?;

@@ -144,7 +144,9 @@ impl Host<'_> {
             };
             let has_exited =
                 matches!(first.state, ReplicaState::Failed | ReplicaState::CrashLoop | ReplicaState::Completed);
-            if !self.is_held && (has_exited || first.restarts > 0) {
+            let is_evicted =
+                first.message.as_deref().is_some_and(|message| message.starts_with(ReplicaReport::EVICTED));
+            if !self.is_held && (has_exited || is_evicted || first.restarts > 0) {
                 self.hold(Some(first.index)).await?;
             } else if let Some(reason) =
                 first.message.as_deref().filter(|reason| *reason != shown && started.elapsed().as_secs() > 3)

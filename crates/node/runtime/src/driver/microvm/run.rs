@@ -51,8 +51,9 @@ pub(super) async fn run(
         if let Disk::Volume(directory, size) = disk {
             let is_on_rbd =
                 |mount: &Mount| mount.target == *directory && matches!(mount.source, VolumeSource::Rbd { .. });
-            let size = if spec.mounts.iter().any(is_on_rbd) { max_disk_size(directory)? } else { *size };
-            prepare_volume(&machine.hardware.path, directory, size)
+            let size =
+                if spec.mounts.iter().any(is_on_rbd) { max_disk_size(directory) } else { check_size(directory, *size) };
+            size.and_then(|size| prepare_volume(&machine.hardware.path, directory, size))
                 .context(format_args!("use {}", directory.display()))?;
         }
     }
@@ -131,6 +132,16 @@ fn max_disk_size(directory: &Path) -> io::Result<Bytes> {
     let reserved = stats.f_bfree.saturating_sub(stats.f_bavail);
     let mebibytes = stats.f_blocks.saturating_sub(reserved).saturating_mul(stats.f_frsize) >> 20;
     Ok(Bytes::new((mebibytes * 97 / 100) << 20))
+}
+
+/// Returns `size`, unless the volume's disk is larger. An import could have made it so, beyond the team's quota.
+fn check_size(directory: &Path, size: Bytes) -> io::Result<Bytes> {
+    match volume_disk(directory).symlink_metadata().map(|found| Bytes::new(found.len())) {
+        Ok(found) if found > size => {
+            Err(io::Error::other(format!("the disk has {found}, and cannot shrink to {size}; raise the volume's size")))
+        }
+        _ => Ok(size),
+    }
 }
 
 /// Creates the disk of a volume, or enlarges it to `size`. Growing its file system is up to the guest.
