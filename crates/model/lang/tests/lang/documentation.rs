@@ -71,7 +71,11 @@ fn every_parameter_takes_what_it_says_it_takes() {
         for excluded in excluded {
             let is_excluded = |name| match (function.name, name) {
                 ("pool", "count") | ("store", _) => false,
-                ("bind", "read_only") => excluded.contains(&"daemon"),
+                // Untrusted code gets no grant that trusts it with the nodes.
+                ("namespace", "host_processes" | "host_network" | "ports" | "privileged") => {
+                    !excluded.contains(&"daemon")
+                }
+                ("bind", "read_only") | ("namespace", "isolation") => excluded.contains(&"daemon"),
                 ("bind", "backup") => !excluded.contains(&"daemon"),
                 ("base", "root" | "unmanaged") | ("gateway", "namespace") | ("pool", "join") | (_, "env_secrets") => {
                     true
