@@ -22,7 +22,8 @@ MAPPED_WRITES = """exec /usr/bin/python3 -c '
 import itertools, mmap, os, sys
 maps = [mmap.mmap(os.open(name, os.O_RDWR), 11) for name in sys.argv[1:]]
 for n in itertools.count(1000000001):
-    for mapped in maps: mapped[:] = b"%d\\n" % n
+    # Eight bytes are one store, so that no freeze falls between two parts of a number.
+    for mapped in maps: mapped[2:10] = (b"%d" % n)[2:]
 ' $FILES"""
 def counter(run, writer, **more):
     program("db", run, """
