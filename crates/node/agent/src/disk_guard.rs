@@ -60,8 +60,8 @@ pub(crate) struct Writer {
     pub(crate) is_idle: bool,
     /// True for a volume that this agent has created.
     pub(crate) is_new: bool,
-    /// True once an eviction has ended all processes that use a volume.
-    pub(crate) has_exited: bool,
+    /// The time of the eviction that has ended all processes that use a volume. They may run again after an earlier one.
+    pub(crate) ended_by: Option<Instant>,
 }
 
 /// The result of the measurements.
@@ -71,8 +71,8 @@ pub(crate) struct DiskVerdict {
     pub(crate) oversized: BTreeSet<VolumeId>,
     /// Those of them whose replicas must stop.
     pub(crate) stopped: BTreeSet<VolumeId>,
-    /// The places whose replicas must be killed, and stay stopped.
-    pub(crate) evicted: BTreeSet<Place>,
+    /// The places whose replicas must be killed, and stay stopped, each with the time of its eviction.
+    pub(crate) evicted: BTreeMap<Place, Instant>,
 }
 
 /// The free space of a file system, and the amount below which it is under pressure.
@@ -200,7 +200,7 @@ impl DiskGuard {
                 Place::Volume(id) => vec![dirs.volume(*id).data()],
                 Place::Ephemeral(id) => ephemeral.directories(id),
             };
-            if usage.eviction.is_some() && usage.writer.has_exited && usage.untrimmed.is_none() {
+            if usage.eviction.is_some_and(|(at, _)| usage.writer.ended_by == Some(at)) && usage.untrimmed.is_none() {
                 usage.untrimmed = Some(usage.used);
                 let trimmed = directories.iter().try_for_each(|directory| release_preallocated(directory));
                 trimmed
@@ -263,7 +263,7 @@ impl DiskGuard {
             } else if is_restarted || !usage.eviction.is_some_and(|(at, _)| has_freed && now < at + EVICTION_TIME) {
                 (usage.eviction, usage.untrimmed) = (None, None);
             }
-            verdict.evicted.extend(usage.eviction.map(|_| place.clone()));
+            verdict.evicted.extend(usage.eviction.map(|(at, _)| (place.clone(), at)));
             if let (Place::Volume(id), Some(size)) = (place, usage.writer.size)
                 && let Some(excess @ 1..) = usage.used[BYTES].checked_sub(size.get())
             {
@@ -378,7 +378,7 @@ mod tests {
                 size: None,
                 is_idle: false,
                 is_new: false,
-                has_exited: false,
+                ended_by: None,
             };
             (Place::Ephemeral(id), Usage { used: [150 + growth, 0], baseline: Some([150, 0]), ..Usage::new(writer) })
         };
@@ -388,7 +388,7 @@ mod tests {
 
     fn evicted(guard: &mut DiskGuard, now: Instant) -> String {
         let name = |place| if let Place::Ephemeral(id) = place { id.to_string() } else { unreachable!() };
-        Vec::from_iter(guard.judge(now).evicted.into_iter().map(name)).join(" ")
+        Vec::from_iter(guard.judge(now).evicted.into_keys().map(name)).join(" ")
     }
 
     #[test]
@@ -419,7 +419,7 @@ mod tests {
                 size: None,
                 is_idle: false,
                 is_new: false,
-                has_exited: false,
+                ended_by: None,
             };
             writers.insert(Place::Ephemeral(id.clone()), writer);
             guard.set_writers(&writers);

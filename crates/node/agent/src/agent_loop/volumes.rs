@@ -101,7 +101,7 @@ impl AgentLoop {
                 held.extend(users.filter(|user| send.cutover || is_job(user)).map(|user| (user, reason.clone())));
             }
             let DiskVerdict { stopped, evicted, .. } = &self.volume_scans.verdict;
-            for place in evicted {
+            for place in evicted.keys() {
                 let reason = |(id, key): (&ReplicaId, _)| (id.clone(), eviction_reason(node_config, id, key));
                 held.extend(writers_of(node_config, place).map(reason));
             }
@@ -115,7 +115,7 @@ impl AgentLoop {
 
     pub(super) fn on_disks_measured(&mut self, verdict: DiskVerdict) {
         let now = self.now();
-        for place in verdict.evicted.difference(&self.volume_scans.verdict.evicted) {
+        for place in verdict.evicted.keys().filter(|place| !self.volume_scans.verdict.evicted.contains_key(place)) {
             for (id, _) in self.generation.node_config().into_iter().flat_map(|config| writers_of(config, place)) {
                 tracing::warn!(replica = %id, "evicting a replica that is filling the disk");
                 self.state.kill(id, now);
@@ -134,8 +134,9 @@ impl AgentLoop {
     fn writers(&self, node_config: &NodeConfig, is_unused: impl Fn(VolumeId) -> bool) -> BTreeMap<Place, Writer> {
         // Without root, the agent can neither read all files of containers nor keep teams apart.
         let team_of = |service| self.teams.of(service).filter(|_| self.launcher.drivers.host.separates_users);
-        let has_exited =
-            |volume| self.volume_scans.verdict.evicted.contains(&Place::Volume(volume)) && is_unused(volume);
+        let ended_by = |volume| {
+            self.volume_scans.verdict.evicted.get(&Place::Volume(volume)).copied().filter(|_| is_unused(volume))
+        };
         // The guard may be too busy to see a volume while it is being created.
         let before = self.volume_scans.writers.borrow();
         let was_new = |volume| before.get(&Place::Volume(volume)).is_some_and(|writer| writer.is_new);
@@ -144,19 +145,19 @@ impl AgentLoop {
             let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
             let team = team_of(&id.service);
             let start = Some(Revision::of(&(replica.revision, replica.restart, replica.held)));
-            let writer = Writer { team, start, size: None, is_idle: replica.held, is_new: false, has_exited: false };
+            let writer = Writer { team, start, size: None, is_idle: replica.held, is_new: false, ended_by: None };
             for (key, volume) in &replica.volumes {
                 // The volume of a virtual machine is a disk image, which cannot outgrow its size.
                 let size = unit.volumes.get(key).and_then(|volume| volume.size).filter(|_| unit.run.vm().is_none());
                 let place = Place::Volume(volume.id);
                 if size.is_some() || writer.team.is_some() {
-                    let has_exited = has_exited(volume.id);
+                    let ended_by = ended_by(volume.id);
                     let is_new = volume.preparation == Some(Preparation::Create) || was_new(volume.id);
                     // Any user of a shared volume may be restarted.
                     let other: Option<&Writer> = writers.get(&place);
                     let start = other.map_or(start, |other| Some(Revision::of(&(other.start, start))));
                     let is_idle = replica.held || other.is_some_and(|other| other.is_idle);
-                    writers.insert(place, Writer { start, is_idle, size, is_new, has_exited, ..writer.clone() });
+                    writers.insert(place, Writer { start, is_idle, size, is_new, ended_by, ..writer.clone() });
                 }
             }
             if writer.team.is_some() && unit.run.is_sandboxed() {
@@ -172,7 +173,7 @@ impl AgentLoop {
                     size: None,
                     is_idle: false,
                     is_new: was_new(*id),
-                    has_exited: has_exited(*id),
+                    ended_by: ended_by(*id),
                 };
                 writers.entry(Place::Volume(*id)).or_insert_with(unused);
             }
