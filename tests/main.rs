@@ -5,11 +5,7 @@
 
 #![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 
-#[path = "../crates/node/agent/tests/agent/cgroup.rs"]
-mod cgroup;
 mod common;
-#[path = "../crates/node/agent/tests/agent/systemd.rs"]
-mod systemd;
 
 mod addons;
 mod bad_input;

@@ -80,7 +80,10 @@ fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
     // Each heartbeat has something new: thousands of lines of drift, and another start of the agent.
     let flood = (0..100).map(|turn| {
         let drift: Vec<String> = (0..2_000).map(|line| format!("{turn}/{line}")).collect();
-        heartbeat(2 + turn, json!({ "drift": drift }))
+        heartbeat(
+            2 + turn,
+            json!({ "system": { "state": "active", "requested_at": 0, "generation": 1, "drift": drift } }),
+        )
     });
     assert!(say(&directory, &url, flood).iter().all(|(status, _)| *status == 200));
     let events = cluster.environment.json(["events", "--json"]);

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_lab::{SmallDisk, require};
@@ -44,13 +43,13 @@ struct Origin {
 }
 
 impl Origin {
-    fn start(cluster: &SecureCluster, directory: &Path) -> Self {
-        let mut command = cluster.environment.command();
-        command.args(["cache", "serve", "--listen", "127.0.0.1:0", "--dir"]).arg(directory);
-        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let url = line.trim().strip_prefix("serving on ").unwrap().to_owned();
+    fn start(directory: &Path) -> Self {
+        let port = icefield_lab::reserve_port().unwrap();
+        let mut command = Command::new(require::program("python3"));
+        command.args(["-m", "http.server", "--bind", "127.0.0.1", &port.port().to_string()]).current_dir(directory);
+        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        wait_for("the cache", || std::net::TcpStream::connect(port).is_ok());
+        let url = format!("http://{port}");
         Self { process, url }
     }
 }
@@ -77,8 +76,11 @@ impl Shop {
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         cluster.environment.set("ICEFIELD_NIX_STORE", store);
         cluster.environment.set("NIX_CONFIG", CONFIG);
-        let key = ["cache", "key", "generate", "shop-1", "--out", "key"];
-        let trusted = cluster.environment.ok(key).trim().to_owned();
+        let script = "nix key generate-secret --key-name shop-1 | tee key | nix key convert-secret-to-public";
+        let mut generate = Command::new("sh");
+        generate.args(["-c", script]).env("NIX_CONFIG", "experimental-features = nix-command");
+        let trusted =
+            String::from_utf8(generate.current_dir(cluster.environment.path("")).output().unwrap().stdout).unwrap();
         let file = cluster.environment.write("shop/icefield.star", FILE);
         Self { cluster, trusted, file }
     }
@@ -90,7 +92,7 @@ impl Shop {
         fs::create_dir(&directory).unwrap();
         let info = format!("StoreDir: {}\n", self.cluster.environment.path("store").display());
         fs::write(directory.join("nix-cache-info"), info).unwrap();
-        let origin = Origin::start(&self.cluster, &directory);
+        let origin = Origin::start(&directory);
         let url = format!("{}?store={}", origin.url, self.cluster.environment.path("store").display());
         (origin, url)
     }
@@ -201,6 +203,60 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
 }
 
 #[test]
+fn nix_substitutes_from_the_clusters_cache() {
+    let shop = Shop::new();
+    let environment = &shop.cluster.environment;
+    environment.ok(["apply", shop.file.to_str().unwrap(), "--yes", "--no-wait", "-D", "nodes=1"]);
+    let store = environment.path("store");
+    let built = fs::read_dir(&store).unwrap().map(|entry| entry.unwrap().path());
+    let web = built.into_iter().find(|path| path.join("bin/web").exists()).unwrap();
+    let authority = environment.write("authority.pem", &environment.ok(["auth", "ca", "export"]));
+    // The name in the certificate is not in /etc/hosts here, so curl's proxy setting leads to the server.
+    let proxy = tunnel_to(shop.cluster.url("s1").trim_start_matches("https://").to_owned());
+    let substitute = |role: &str| {
+        let token = shop.cluster.token(&["auth", "token", "create", role, "--role", role]);
+        let netrc = environment.write("netrc", &format!("machine server.icefield login nix password {token}\n"));
+        let own = environment.path("n9-store").display().to_string();
+        let store = store.display();
+        let mut nix = Command::new("nix-store");
+        nix.arg("--realise")
+            .arg(&web)
+            .arg("--store")
+            .arg(format!("local?store={store}&real={own}&state={own}-state&log={own}-log"));
+        let settings = format!(
+            "{CONFIG}substituters = https://server.icefield/v1/nix?trusted=true&store={store}\nnetrc-file = {}\n",
+            netrc.display()
+        );
+        nix.env("NIX_CONFIG", settings)
+            .env("NIX_SSL_CERT_FILE", &authority)
+            .env("XDG_CACHE_HOME", environment.path(role));
+        nix.env("https_proxy", &proxy).env_remove("no_proxy").env_remove("NO_PROXY").output().unwrap()
+    };
+    assert!(!substitute("viewer").status.success() && shop.data(9).is_empty());
+    let output = substitute("deployer");
+    assert!(output.status.success(), "{output:?}");
+    assert!(fs::read_to_string(&shop.data(9)[0]).unwrap().ends_with("line 19999\n"), "with its reference");
+}
+
+/// Starts an HTTP proxy that connects every tunnel to `address`, and returns its URL.
+fn tunnel_to(address: String) -> String {
+    use std::io::{BufRead as _, BufReader, Write as _, copy};
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+            let server = std::net::TcpStream::connect(&address).unwrap();
+            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                std::thread::spawn(move || copy(&mut from, &mut to));
+            }
+        }
+    });
+    url
+}
+
+#[test]
 fn a_node_under_disk_pressure_deletes_old_releases_from_its_store() {
     let mut shop = Shop::new();
     let (_origin, url) = shop.start_origin();
@@ -236,7 +292,7 @@ fn nodes_get_systems_from_each_other_when_the_cache_is_gone() {
     let build = ["build", file.to_str().unwrap(), "--cache", &cache, "--key", "key", "--out", "spec.json", "--json"];
     let report = shop.cluster.environment.json(build);
     let system = PathBuf::from(report["built"][0]["path"].as_str().unwrap());
-    let origin = Origin::start(&shop.cluster, &at(&shop, "origin"));
+    let origin = Origin::start(&at(&shop, "origin"));
     let url = format!("{}?store={}", origin.url, store.display());
     shop.cluster.environment.ok(["apply", "spec.json", "--yes", "--no-wait", "--cache", &cache]);
 

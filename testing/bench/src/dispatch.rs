@@ -1,7 +1,7 @@
 //! The measurement of each subcommand.
 
 use crate::{
-    Bench, Benchmark, Failure, abuse, activation, agent_idle, cache, compile, dev_start, dns, drivers, failover, files,
+    Bench, Benchmark, Failure, abuse, activation, agent_idle, compile, dev_start, dns, drivers, failover, files,
     floating_ip, kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push,
     raft_writes, replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, switchover, time, traffic,
     volumes,
@@ -70,12 +70,6 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 if kills.broken.is_empty() { Ok(()) } else { Err("activations failed: see `broken`".into()) }
             }
             Benchmark::ActivationWorker(worker) => activation::work(worker).await,
-            Benchmark::CacheNarinfo(arguments) => print(common, &cache::measure_narinfos(common, arguments)?),
-            Benchmark::CacheNar(arguments) => print(common, &cache::measure_nars(common, arguments)?),
-            Benchmark::CacheUpload { directory } => print(common, &cache::measure_upload(common, directory)?),
-            Benchmark::FanOut { nodes, mib, directory } => {
-                print(common, &cache::measure_fan_out((*nodes).max(1), (*mib).max(1), directory).await?)
-            }
             Benchmark::Files { nodes, mib, directory } => {
                 print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), directory).await?)
             }

@@ -9,12 +9,16 @@ use icefield_cache::{Packages, StoreDir, StorePath};
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Package, Run, Service, Spec, Unit};
 use serde::Serialize;
 
-use crate::cache::{contents, counted};
 use crate::dev_cluster::{all_healthy, binary};
 use crate::machine::Machine as ThisMachine;
 use crate::processes::Processes;
+use crate::random::Random;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 /// The number of files in the package.
 const FILES: usize = 50;
@@ -153,4 +157,48 @@ async fn until(servers: &ServerGroup, condition: impl Fn(&Status) -> bool) -> Re
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Err("timed out waiting for the nodes to run the package".into())
+}
+
+/// Starts a proxy in front of the address `to`. Returns the proxy's URL and a counter of the bytes that it sent to
+/// clients.
+async fn counted(to: String) -> Result<(String, Arc<AtomicU64>), Failure> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    let sent = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&sent);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let to = to.clone();
+            let counted = Arc::clone(&counted);
+            tokio::spawn(async move {
+                let Ok(server) = TcpStream::connect(to).await else { return };
+                let (mut from_client, mut to_client) = client.into_split();
+                let (mut from_server, mut to_server) = server.into_split();
+                tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+                let mut piece = vec![0; 64 << 10];
+                while let Ok(read @ 1..) = from_server.read(&mut piece).await {
+                    counted.fetch_add(read as u64, Ordering::SeqCst);
+                    if to_client.write_all(&piece[..read]).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+    });
+    Ok((url, sent))
+}
+
+/// Returns random data in which every piece occurs `ratio` times in a row.
+fn contents(seed: u64, size: usize, ratio: usize) -> Vec<u8> {
+    const CHUNK_SIZE: usize = 4096;
+    let mut random = Random::new(seed);
+    let mut contents = Vec::with_capacity(size + CHUNK_SIZE * ratio);
+    while contents.len() < size {
+        let piece: Vec<u8> = (0..CHUNK_SIZE / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+        for _ in 0..ratio {
+            contents.extend_from_slice(&piece);
+        }
+    }
+    contents.truncate(size);
+    contents
 }

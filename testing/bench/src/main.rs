@@ -4,7 +4,6 @@
 mod abuse;
 mod activation;
 mod agent_idle;
-mod cache;
 mod compile;
 mod connection;
 mod dev_cluster;
@@ -250,30 +249,6 @@ enum Benchmark {
     },
     #[command(hide = true)]
     ActivationWorker(activation::Worker),
-    /// Narinfos per second from the Nix binary cache on 1 and 16 connections, compared with harmonia or else nginx in
-    /// the same run: goal as many. Needs `nix`, and `nginx` or --harmonia
-    CacheNarinfo(cache::ServeArguments),
-    /// Bytes of NARs per second from the Nix binary cache, compared in the same way
-    CacheNar(cache::ServeArguments),
-    /// Upload of 1 GiB of NARs in 100 paths to the Nix binary cache: goals 200 MB/s and 64 MiB of memory
-    CacheUpload {
-        /// Directory in which the cache's directory is created; a tmpfs, so that the disk does not limit the speed
-        #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
-        directory: PathBuf,
-    },
-    /// Nodes that fetch the same closure and share it with each other: goal the origin sends at most ten times the
-    /// closure's size
-    FanOut {
-        /// Number of nodes
-        #[arg(long, default_value_t = 200)]
-        nodes: usize,
-        /// Size of the closure, in MiB
-        #[arg(long, default_value_t = 100)]
-        mib: usize,
-        /// Directory in which the nodes' directories are created
-        #[arg(long, value_name = "DIR", default_value = "/tmp")]
-        directory: PathBuf,
-    },
     /// Distribution of a package to all nodes: goal the servers send at most twice its size
     Files {
         /// Number of nodes

@@ -162,7 +162,6 @@ impl Agent {
             preparing: Vec::new(),
             endpoints: BTreeMap::new(),
             problems: Vec::new(),
-            drift: Vec::new(),
             system: Some(machine.system.report()),
             disk: None,
             foreign_ports: Vec::new(),

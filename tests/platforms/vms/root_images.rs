@@ -8,6 +8,7 @@ use std::process::Command;
 use rustix::fs::XattrFlags;
 use serde_json::Value;
 
+use crate::common::secure::SecureCluster;
 use crate::common::{Outcome, TestEnvironment};
 
 const FILE: &str = r#"
@@ -82,16 +83,15 @@ fn every_format_contains_the_binary_and_no_machine_specific_state() {
 
 #[test]
 fn an_image_is_built_once_for_all_who_share_a_cache() {
-    let environment = project();
-    for key in ["ours", "theirs"] {
-        environment.ok(["cache", "key", "generate", key, "--out", key]);
-    }
-    let cache = format!("--cache=file://{}", environment.path("cache").display());
-    let (origin, built) = result(&build(&environment, "anna", &[&cache, "--key=ours"]));
+    let mut environment = project();
+    let cluster = SecureCluster::start();
+    let token = cluster.token(&["auth", "token", "create", "images", "--role", "deployer"]);
+    environment.set("ICEFIELD_SERVER", cluster.url("s1"));
+    environment.set("ICEFIELD_TOKEN", token);
+    let (origin, built) = result(&build(&environment, "anna", &["--share"]));
     assert_eq!((origin.as_str(), result(&build(&environment, "anna", &[])).0.as_str()), ("built", "unchanged"));
-    let (origin, fetched) = result(&build(&environment, "ben", &[&cache, "--key=ours"]));
+    let (origin, fetched) = result(&build(&environment, "ben", &["--share"]));
     assert!(origin == "fetched" && fs::read(fetched).unwrap() == fs::read(&built).unwrap());
-    assert!(build(&environment, "carl", &[&cache, "--key=theirs"]).stderr.contains("not signed by a trusted key"));
 
     environment.write("root/etc/motd", "new");
     assert_eq!(result(&build(&environment, "anna", &[])).0, "built");

@@ -3,7 +3,6 @@
 mod certificates;
 mod changes;
 mod differential;
-mod envoy;
 mod hostile;
 mod on_demand;
 mod routes;

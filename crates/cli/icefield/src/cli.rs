@@ -90,8 +90,6 @@ impl Cli {
             Command::Agent(arguments) => commands::agent::run(*arguments),
             #[cfg(feature = "linux")]
             Command::Server(arguments) => commands::server::run(arguments),
-            #[cfg(feature = "linux")]
-            Command::Cache(arguments) => commands::cache::run(arguments),
             Command::Compile(arguments) => commands::compile::run(&arguments),
             Command::EvalWorker => {
                 let code = icefield_lang::worker_main(&mut std::io::stdin().lock(), &mut std::io::stdout().lock());
@@ -103,8 +101,8 @@ impl Cli {
 
 /// Replaces the error for a command that the client lacks, because "unrecognized" would suggest a typo.
 fn explain_linux_only(error: clap::Error) -> clap::Error {
-    const LINUX_ONLY: [&str; 10] =
-        ["agent", "cache", "dev", "keys", "machine", "recover", "restore", "security", "serve", "server"];
+    const LINUX_ONLY: [&str; 9] =
+        ["agent", "dev", "keys", "machine", "recover", "restore", "security", "serve", "server"];
     match error.get(ContextKind::InvalidSubcommand).map(ToString::to_string) {
         Some(name) if !cfg!(feature = "linux") && LINUX_ONLY.contains(&name.as_str()) => {
             clap::Error::raw(error.kind(), format!("this icefield is only a client; `{name}` needs the Linux binary\n"))
@@ -159,8 +157,6 @@ pub(crate) enum Command {
     Agent(Box<commands::agent::AgentArgs>),
     #[cfg(feature = "linux")]
     Server(commands::server::ServerArgs),
-    #[cfg(feature = "linux")]
-    Cache(commands::cache::CacheArgs),
     Compile(commands::compile::CompileArgs),
     /// Evaluates a .star file for another process
     #[command(hide = true)]

@@ -13,7 +13,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
         "Manage",
         &["service", "job", "route", "secret", "volume", "backup", "stack", "node", "machine", "cluster", "auth"],
     ),
-    ("Setup", &["init", "login", "install", "server", "agent", "cache", "git", "gitops"]),
+    ("Setup", &["init", "login", "install", "server", "agent", "git", "gitops"]),
     ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];

@@ -4,28 +4,26 @@ use std::fs;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
+use icefield_cache::{Hash, StorePath};
+use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_command::client::checked;
-use icefield_command::environment::{runtime, user_state_dir, variable};
-use icefield_command::token_argument::token_or_file;
-use icefield_nix::{ImageRequest, image_target};
+use icefield_command::environment::{runtime, user_state_dir};
+use icefield_nix::{ImageRequest, Nix, image_target};
 use icefield_provision::image::{Format, RootImage};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
 
-use crate::cache::{http, open, secret_key};
-use crate::{BuildListener, BuildOptions, Scope};
+use crate::packages::{self, directory_cache};
+use crate::{BuildFailure, BuildListener, BuildOptions, Scope};
 
 /// The settings for building or fetching an image.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
     /// The settings of the build.
     pub build: BuildOptions,
-    /// Additional public keys trusted for cached images.
-    pub trusted_key: Vec<PublicKey>,
+    /// The cluster whose cache gets the image, and may have it already.
+    pub share: Option<Client>,
 }
 
 /// A machine image on the local disk.
@@ -47,7 +45,7 @@ pub enum ImageOrigin {
     Built,
     /// Reused from an earlier build.
     Unchanged,
-    /// Fetched from the binary cache.
+    /// Fetched from the cluster's cache.
     Fetched,
 }
 
@@ -139,6 +137,11 @@ impl ImageOptions {
             image_target(spec, &order, scope, nix)
         })?;
         let path = &builds.built.first().expect("a build without failures has a result").path;
+        if let Some(client) = &self.share {
+            let nix = Nix::find(self.build.nix.clone()).map_err(BuildFailure::from)?;
+            let report = |line: &str| listener.note(line);
+            runtime()?.block_on(packages::publish_closure(client, (&nix, &packages::open()?), path, false, &report))?;
+        }
         let origin = if builds.cache_hits == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
         Ok(PoolImage { name: path.base_name().to_owned(), directory: path.as_str().into(), origin })
     }
@@ -157,13 +160,6 @@ impl ImageOptions {
         let ending = format!("-image-{name}");
         let path: StorePath =
             format!("{}{ending}", &Hash::of(&derivation).base32()[..32]).parse().map_err(|error| failed(&error))?;
-        let cache = self.cache()?;
-        let key = self.build.key.as_deref().map(secret_key).transpose()?;
-        let trusted: Vec<PublicKey> = key.iter().map(|key| key.public()).chain(self.trusted_key.clone()).collect();
-        if cache.is_some() && trusted.is_empty() {
-            return Err(CommandError::new("images in a cache must be signed")
-                .hint("--key FILE uploads and fetches images, --trusted-key KEY only fetches"));
-        }
         let all = image_directory()?;
         fs::create_dir_all(&all)?;
         // An image has files that only root may read, and an unpacked one has programs that are setuid root.
@@ -189,12 +185,9 @@ impl ImageOptions {
             let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
             delete(&work);
             fs::create_dir_all(&scratch)?;
-            let fetched =
-                cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
-            origin = match fetched
-                .transpose()
-                .map_err(|error| failed(&error).hint("omit --cache to build the image locally"))?
-            {
+            let fetch = |client| runtime.block_on(directory_cache::fetch(client, &path, &scratch, &draft));
+            let fetched = self.share.as_ref().map(fetch).transpose();
+            origin = match fetched.map_err(|error| error.hint("omit --share to build the image locally"))? {
                 Some(true) => ImageOrigin::Fetched,
                 Some(false) | None => {
                     listener.note(&format!("building image {name} …"));
@@ -215,24 +208,12 @@ impl ImageOptions {
             fs::rename(&draft, &directory)?;
             delete(&work);
         }
-        if let Some((cache, key)) = cache.zip(key) {
-            let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
-            stored.map_err(|error| {
-                CommandError::caused_by("the image was built, but could not be uploaded to the cache", &error)
-            })?;
+        if let Some(client) = &self.share {
+            let stored = runtime.block_on(directory_cache::store(client, &path, &directory, &work, listener));
+            delete(&work);
+            stored?;
         }
         Ok(PoolImage { name: path.to_string(), directory, origin })
-    }
-
-    fn cache(&self) -> Result<Option<Destination>, CommandError> {
-        let Some(url) = &self.build.cache else { return Ok(None) };
-        if let Some(directory) = url.strip_prefix("file://") {
-            return Ok(Some(Destination::Directory(Arc::new(open(directory.as_ref(), Some(&StoreDir::default()))?))));
-        }
-        let url = checked(url)?;
-        let token =
-            variable("ICEFIELD_CACHE_TOKEN").map(|token| token_or_file(&token.to_string_lossy())).transpose()?;
-        Ok(Some(Destination::Url { http: http(&url)?, url, token }))
     }
 }
 

@@ -30,16 +30,6 @@ impl Compression {
             Self::Other(name) => name,
         }
     }
-
-    /// Returns the compression that the name of a NAR file implies, or `None` if this cache does not accept the name.
-    pub fn of_file(name: &str) -> Option<Self> {
-        match name.split_once(".nar")?.1 {
-            "" => Some(Self::None),
-            ".zst" => Some(Self::Zstd),
-            ".xz" => Some(Self::Xz),
-            _ => None,
-        }
-    }
 }
 
 impl fmt::Display for Compression {

@@ -1,5 +1,5 @@
-//! The Nix binary cache: NARs, narinfos and signatures, a server for downloads and uploads, and a client that fetches
-//! paths from other caches.
+//! The Nix binary cache: NARs, narinfos and signatures, a read-only server for peers and for `nix`, and a client that
+//! fetches paths from other caches.
 //!
 //! # Invariants of packages
 //!
@@ -19,7 +19,6 @@ pub mod nar;
 mod narinfo;
 mod nix32;
 mod packages;
-mod push;
 mod server;
 mod signature;
 mod store;
@@ -29,13 +28,12 @@ mod verifier;
 
 pub use cache_info::CacheInfo;
 pub use compression::Compression;
-pub use directory::{CorruptFile, Directory, DirectoryError, GcOptions, GcReport, Verification};
-pub use fetch::{FetchError, FetchOptions, Fetcher, Peer, Peers, Source};
+pub use directory::{Directory, DirectoryError};
+pub use fetch::{FetchError, FetchOptions, Fetcher, Peers, Source};
 pub use hash::{Hash, InvalidHash};
 pub use narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
-pub use packages::{MAX_PACKAGE_SIZE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
-pub use push::{Destination, Push, PushError, Pushed};
-pub use server::{Cache, Closures, Limits, Security, Server, Tokens};
+pub use packages::{MAX_PACKAGE_SIZE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos, unpack_verified};
+pub use server::{Cache, Closures, Limits, Security, Server};
 pub use signature::{InvalidKey, PublicKey, SecretKey, Signature};
 pub use store::{Nix, NixStore, QueryError};
 pub use store_path::{InvalidStorePath, PathHash, StoreDir, StorePath};

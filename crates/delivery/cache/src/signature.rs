@@ -20,10 +20,9 @@ pub struct PublicKey {
     bytes: [u8; 32],
 }
 
-/// A key that signs paths, written as by `nix key generate-secret`.
+/// A key that signs paths.
 pub struct SecretKey {
     name: String,
-    seed: [u8; 32],
     pair: Ed25519KeyPair,
 }
 
@@ -43,9 +42,6 @@ pub enum InvalidKey {
         /// The required number of bytes.
         bytes: usize,
     },
-    /// The public half of a secret key does not belong to its private half.
-    #[error("secret key {0:?} is corrupt: its public and private parts do not match")]
-    KeyMismatch(String),
     /// The system random number generator fails.
     #[error("cannot generate a key: the system random number generator failed")]
     Random,
@@ -125,17 +121,12 @@ impl SecretKey {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| InvalidKey::Random)?;
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| InvalidKey::Random)?;
-        Ok(Self { name: name.to_owned(), seed, pair })
+        Ok(Self { name: name.to_owned(), pair })
     }
 
     /// Returns the public key that checks signatures of this one.
     pub fn public(&self) -> PublicKey {
         PublicKey { name: self.name.clone(), bytes: self.public_bytes() }
-    }
-
-    /// Serializes the secret key. Anyone who has the result can sign.
-    pub fn reveal(&self) -> String {
-        format!("{}:{}", self.name, BASE64.encode(&[self.seed, self.public_bytes()].concat()))
     }
 
     /// Signs `message`.
@@ -152,21 +143,6 @@ impl SecretKey {
     }
 }
 
-impl FromStr for SecretKey {
-    type Err = InvalidKey;
-
-    fn from_str(text: &str) -> Result<Self, InvalidKey> {
-        let (name, bytes) = read::<64>("secret key", text)?;
-        let mut seed = [0; 32];
-        let mut public = [0; 32];
-        seed.copy_from_slice(&bytes[..32]);
-        public.copy_from_slice(&bytes[32..]);
-        let pair = Ed25519KeyPair::from_seed_and_public_key(&seed, &public)
-            .map_err(|_| InvalidKey::KeyMismatch(name.clone()))?;
-        Ok(Self { name, seed, pair })
-    }
-}
-
 impl fmt::Debug for SecretKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SecretKey").field("name", &self.name).finish_non_exhaustive()
@@ -180,10 +156,8 @@ mod tests {
     #[test]
     fn a_key_signs_what_its_public_half_verifies() {
         let secret = SecretKey::generate("shop-1").unwrap();
-        let again: SecretKey = secret.reveal().parse().unwrap();
-        assert_eq!(again.public(), secret.public());
         let public: PublicKey = secret.public().to_string().parse().unwrap();
-        let signature: Signature = again.sign("one").to_string().parse().unwrap();
+        let signature: Signature = secret.sign("one").to_string().parse().unwrap();
         assert!(public.verifies("one", &signature));
         assert!(!public.verifies("two", &signature));
         assert!(!SecretKey::generate("shop-1").unwrap().public().verifies("one", &signature));
@@ -193,12 +167,9 @@ mod tests {
 
     #[test]
     fn malformed_keys_are_rejected() {
-        let text = SecretKey::generate("k").unwrap().reveal();
+        let text = SecretKey::generate("k").unwrap().public().to_string();
         for text in ["", "k", "k:", ":AAAA", "k k:AAAA", &text[..text.len() - 4], &text.replace("k:", "k:A")] {
-            assert!(text.parse::<SecretKey>().is_err(), "{text}");
+            assert!(text.parse::<PublicKey>().is_err(), "{text}");
         }
-        let other = SecretKey::generate("k").unwrap().reveal();
-        let halves = format!("{}{}", &text[..46], &other[46..]);
-        assert!(halves.parse::<SecretKey>().is_err());
     }
 }

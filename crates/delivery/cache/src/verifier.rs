@@ -1,10 +1,8 @@
 use std::io::{self, Write};
 
-use serde::{Deserialize, Serialize};
-
 use crate::compression::Compression;
 use crate::hash::{Hash, Hasher};
-use crate::nar::{Event, Listing, Parser};
+use crate::nar::Parser;
 use crate::narinfo::NarInfo;
 
 /// The memory limit of the xz decoder, in bytes. Files compressed by Nix need a tenth of it.
@@ -17,12 +15,10 @@ const MAX_COMPRESSION_OVERHEAD: u64 = 1 << 20;
 const ZSTD_WINDOW_LOG_MAX: u32 = 26;
 
 /// The hashes and sizes that were computed from a NAR file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileHashes {
-    #[serde(with = "as_text")]
     pub(crate) file_hash: Hash,
     pub(crate) file_size: u64,
-    #[serde(with = "as_text")]
     pub(crate) nar_hash: Hash,
     pub(crate) nar_size: u64,
 }
@@ -51,20 +47,6 @@ impl FileHashes {
     }
 }
 
-mod as_text {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    use crate::hash::Hash;
-
-    pub(super) fn serialize<S: Serializer>(hash: &Hash, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(hash)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Hash, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
-    }
-}
-
 /// A streaming verifier for NAR files: hashes the file, decompresses it, then hashes and parses the NAR. Memory use depends on the
 /// compression format, not on the file size.
 pub(crate) struct NarVerifier {
@@ -87,8 +69,7 @@ impl NarVerifier {
     /// # Errors
     /// The compression is not supported.
     pub(crate) fn new(compression: &Compression, max_size: u64) -> io::Result<Self> {
-        let plain =
-            Plain { hasher: Hasher::default(), size: 0, max_size, parser: Parser::default(), listing: None, out: None };
+        let plain = Plain { hasher: Hasher::default(), size: 0, max_size, parser: Parser::default(), out: None };
         let decoder = match compression {
             Compression::None => Decoder::Plain(Box::new(plain)),
             Compression::Zstd => {
@@ -107,12 +88,6 @@ impl NarVerifier {
         };
         let max_size = max_size.saturating_add(max_size / 8).saturating_add(MAX_COMPRESSION_OVERHEAD);
         Ok(Self { hasher: Hasher::default(), size: 0, max_size, decoder })
-    }
-
-    /// Also writes the NAR's listing to `out`.
-    pub(crate) fn listing(mut self, out: impl Write + Send + 'static) -> io::Result<Self> {
-        self.plain_mut().listing = Some(Listing::new(Box::new(out) as Box<dyn Write + Send>)?);
-        Ok(self)
     }
 
     /// Also writes the decompressed NAR to `out`.
@@ -177,9 +152,6 @@ impl NarVerifier {
         if !plain.parser.is_complete() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "NAR is truncated"));
         }
-        if let Some(listing) = plain.listing {
-            listing.finish()?.flush()?;
-        }
         let nar_hash = plain.hasher.finish();
         let nar_size = plain.size;
         Ok(FileHashes { file_hash, file_size: self.size, nar_hash, nar_size })
@@ -200,7 +172,6 @@ struct Plain {
     size: u64,
     max_size: u64,
     parser: Parser,
-    listing: Option<Listing<Box<dyn Write + Send>>>,
     /// The destination of the NAR, if it is kept.
     out: Option<Box<dyn Write + Send>>,
 }
@@ -213,11 +184,7 @@ impl Write for Plain {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         self.hasher.update(bytes);
-        let listing = &mut self.listing;
-        self.parser.read(bytes, &mut |event: Event<'_>| match listing {
-            Some(listing) => listing.record(event),
-            None => Ok(()),
-        })?;
+        self.parser.read(bytes, &mut |_| Ok(()))?;
         if let Some(out) = &mut self.out {
             out.write_all(bytes)?;
         }

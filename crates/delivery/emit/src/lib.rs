@@ -12,7 +12,6 @@
 mod calendar;
 mod check;
 mod emitter;
-mod envoy;
 mod error;
 mod exec_context;
 mod file;
@@ -32,13 +31,10 @@ mod time;
 mod volumes;
 
 pub use emitter::{Emitter, emit};
-pub use envoy::{EnvoyGateway, EnvoyResources};
 pub use error::EmitError;
 pub use file::{File, Tree};
-pub use limits::{cpu_weight, kill_mode, stop_timeout};
 pub use network::{agentless_warnings, use_node_ports};
 pub use nix::{MODULE_SOURCES, base_files, module_files, nix_string};
 pub use systemd::time_files;
-pub use systemd::word::{argument as unit_argument, assignment as unit_assignment, is_plain_path};
 pub use target::{Target, UnknownTarget};
 pub use time::CHRONY_SOCKET;

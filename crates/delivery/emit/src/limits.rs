@@ -4,7 +4,7 @@ use icefield_spec::{Cpu, Millis, RestartPolicy, Stop, StopTarget, Unit};
 /// kernel's default.
 ///
 /// CPU is reserved, but not capped: a replica may also use what others leave idle.
-pub fn cpu_weight(cpu: Cpu) -> u64 {
+pub(crate) fn cpu_weight(cpu: Cpu) -> u64 {
     (cpu.millis() / 10).clamp(1, 10_000)
 }
 
@@ -14,12 +14,12 @@ pub(crate) fn memory_max(unit: &Unit) -> String {
 }
 
 /// Formats a stop timeout for systemd. Zero would mean "no timeout" there, so it becomes one millisecond.
-pub fn stop_timeout(grace: Millis) -> String {
+pub(crate) fn stop_timeout(grace: Millis) -> String {
     grace.max(Millis::new(1)).to_string()
 }
 
 /// Returns systemd's `KillMode=` for a service that is stopped like this.
-pub const fn kill_mode(stop: Stop) -> &'static str {
+pub(crate) const fn kill_mode(stop: Stop) -> &'static str {
     match stop.to {
         StopTarget::All => "control-group",
         StopTarget::Main => "mixed",

@@ -367,6 +367,10 @@ operations! {
         post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).max_duration_secs(60);
     /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
     GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", ClusterDeployer, Read);
+    /// Returns `nix-cache-info` or a narinfo of the cluster's cache. `/v1/nix` is a substituter for Nix.
+    GetNixCacheFile() -> Text = get("nix-cache-file", "/v1/nix/{file}", ClusterDeployer, Read);
+    /// Returns a NAR of the cluster's cache.
+    GetNixCacheNar() -> Text = get("nix-cache-nar", "/v1/nix/nar/{file}", ClusterDeployer, Stream);
     /// Returns the narinfo of a package, like a Nix binary cache.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
         ("fetch", "`true` to fetch the package from other servers first if it is missing."),

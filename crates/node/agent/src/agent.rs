@@ -12,7 +12,6 @@ use icefield_dns::DnsServer;
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::{DataDir, access};
 use icefield_runtime::driver::{DriverHost, Drivers};
-use icefield_runtime::systemd::Systemd;
 use icefield_runtime::time::Alarm;
 use icefield_spec::Revision;
 use tokio::net::TcpListener;
@@ -83,10 +82,6 @@ impl Agent {
             dns = Some(server);
         }
         let instance = format!("{}-{}", config.node, Revision::of(&data.to_string_lossy()).short());
-        let systemd = match config.systemd.clone() {
-            Some(systemd) => Systemd::open(systemd, config.shim_command.clone()).await.map(Some),
-            None => Ok(None),
-        };
         let host = DriverHost {
             exec_dir: config.exec_dir.clone(),
             separates_users: matches!(config.users, ServiceUsers::Own { .. }),
@@ -105,7 +100,6 @@ impl Agent {
             accounts: Accounts::open(config.users.clone(), &dirs),
             log: config.log,
             secrets_on_disk: config.secrets_on_disk,
-            systemd,
         };
         let activation = match config.system.clone() {
             Some(system) => Some(Activation::open(system, &data).map_err(|source| directory(&data, source))?),

@@ -10,8 +10,7 @@ use icefield_spec::{Host, Name};
 use icefield_worker::TemplateWorker;
 
 use crate::{
-    ExchangeConfig, GuestConfig, HostConfig, LogLimits, LogRetention, Security, ServiceUsers, SystemConfig,
-    SystemdConfig, Timings,
+    ExchangeConfig, GuestConfig, HostConfig, LogLimits, LogRetention, Security, ServiceUsers, SystemConfig, Timings,
 };
 
 /// The configuration of an agent.
@@ -60,8 +59,6 @@ pub struct AgentConfig {
     pub archived_logs: LogRetention,
     /// The NixOS activation settings; `None` disables activation.
     pub system: Option<SystemConfig>,
-    /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.
-    pub systemd: Option<SystemdConfig>,
     /// True if the agent tries its sandbox drivers before it offers them.
     pub checks_drivers: bool,
     /// The settings for virtual machines.

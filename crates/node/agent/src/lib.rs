@@ -42,7 +42,6 @@ mod servers;
 mod session;
 mod shim;
 mod shutdown;
-mod systemd;
 mod usage;
 mod volumes;
 
@@ -60,7 +59,6 @@ pub use icefield_datapath::TABLE as FIREWALL_TABLE;
 pub use icefield_nix::{NixConfig, Sources};
 pub use icefield_runtime::accounts::{SERVICE_UIDS, ServiceUsers};
 pub use icefield_runtime::driver::GuestConfig;
-pub use icefield_runtime::launch::{SystemdConfig, SystemdManager};
 pub use icefield_runtime::log::LogLimits;
 pub use icefield_runtime::time::Uptime;
 pub use replica::archived_logs::LogRetention;

@@ -1,4 +1,4 @@
-//! Runs one replica on this machine: as a process, a systemd unit, a container or a virtual machine. It knows nothing of servers.
+//! Runs one replica on this machine: as a process, a container or a virtual machine. It knows nothing of servers.
 //!
 //! The agent asks a [`driver`] for a [`launch`] spec, writes that to the replica's [`data`] directory, and starts a [`shim`]. The
 //! shim supervises the replica and outlives the agent. For a container or a virtual machine, its child is a *monitor*, which passes
@@ -22,7 +22,6 @@ pub mod network;
 pub mod process;
 pub mod shim;
 mod start_error;
-pub mod systemd;
 pub mod time;
 mod volume_files;
 

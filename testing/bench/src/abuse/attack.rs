@@ -277,7 +277,10 @@ fn forged_heartbeat(random: &mut Random) -> Vec<u8> {
         1 => ("api", Value::from("http://127.0.0.1:8899/x?")),
         2 => ("drivers", Value::from(vec!["exec"; 10_000])),
         3 => ("message", Value::from("\u{1b}[2J".repeat(1 + random.below(10_000)))),
-        _ => ("drift", (0..2_000).map(|line| Value::from(format!("{line} of {}", random.next()))).collect()),
+        _ => {
+            let drift: Vec<String> = (0..2_000).map(|line| format!("{line} of {}", random.next())).collect();
+            ("system", json!({ "state": "active", "requested_at": 0, "generation": 1, "drift": drift }))
+        }
     };
     let Ok(mut announced) = serde_json::to_value(heartbeat()) else { return Vec::new() };
     announced[field] = value;

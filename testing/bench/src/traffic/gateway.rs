@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_emit::EnvoyGateway;
 use icefield_lab::Hosts;
-use icefield_spec::{Backend, Gateway, GatewayTls, Port, ProxyConfig, Route, RouteAction};
+use icefield_spec::{Backend, Gateway, GatewayTls, ProxyConfig, Route, RouteAction};
 use serde::Serialize;
 
 use super::client::h2load;
@@ -148,10 +147,9 @@ fn start(testbed: &mut Testbed) -> Result<[Peer; 4], Failure> {
         access_log: false,
         ..Gateway::default()
     });
-    let ports = [("http".parse()?, Port::Tcp(8_010)), ("https".parse()?, Port::Tcp(8_011))].into();
-    let endpoints = [("api".parse()?, vec![Testbed::endpoint()?])].into();
-    let envoy = EnvoyGateway { gateway: &gateway, ports: &ports, address: [0; 4].into(), endpoints: &endpoints };
-    let envoy = testbed.write("envoy.json", &envoy.static_config().to_string())?;
+    let envoy = include_str!("envoy.yaml").replace("SERVICE_PORT", &SERVICE_PORT.to_string());
+    let envoy = envoy.replace("SERVICE", &Hosts::address(SERVICE).to_string()).replace("CERTIFICATE", &certificate);
+    let envoy = testbed.write("envoy.yaml", &envoy)?;
     let haproxy = haproxy(&format!(
         "listen site\nbind :8020\nbind :8021 ssl crt {certificate} alpn h2,http/1.1\noption forwardfor
         http-request set-header x-forwarded-proto %[ssl_fc,iif(https,http)]\nhttp-request set-header x-forwarded-host %[req.hdr(host)]

@@ -6,14 +6,22 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use icefield_lab::{require, reserve_port};
 
-use super::envoy::Running;
 use super::{HttpResponse, Ingress, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, output};
+
+/// A process that is killed when this value is dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
 
 fn repository_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)

@@ -3,9 +3,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use icefield_build::pool_image::ImageOptions;
 use icefield_build::{BuildOptions, ImagePins, Scope, reported_systems};
-use icefield_cache::PublicKey;
 use icefield_command::CommandError;
 use icefield_nix::{NixConfig, is_needed, substitute_outputs, targets};
 use icefield_spec::{Millis, Spec, StackName};
@@ -142,20 +140,4 @@ pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOpt
         substitute_outputs(spec, &builds.built);
     }
     Ok(())
-}
-
-/// The options for building or fetching an image.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct ImageBuildArgs {
-    #[command(flatten)]
-    pub(crate) build: BuildArgs,
-    /// Trust root file system images from --cache that are signed by this key (NAME:BASE64), in addition to --key; may be repeated
-    #[arg(long, value_name = "KEY", requires = "cache")]
-    trusted_key: Vec<PublicKey>,
-}
-
-impl ImageBuildArgs {
-    pub(crate) fn options(&self) -> ImageOptions {
-        ImageOptions { build: self.build.options(), trusted_key: self.trusted_key.clone() }
-    }
 }

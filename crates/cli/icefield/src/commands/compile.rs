@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -8,14 +7,14 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use icefield_cluster::reconcile::place_offline;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
-use icefield_emit::{Emitter, EnvoyGateway, File, Target, agentless_warnings, nix_string, use_node_ports};
+use icefield_emit::{Emitter, File, Target, agentless_warnings, nix_string, use_node_ports};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, referenced_files};
 use icefield_placement::{Placement, Solution, Unplaced};
-use icefield_plan::{Fleet, NodeConfig, compile, endpoints_in, units_of};
+use icefield_plan::{Fleet, NodeConfig, compile, units_of};
 use icefield_provision::install::AGENT_PORT;
-use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, ServiceRoute, Spec};
+use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
 use crate::args::SourceArgs;
 use crate::args::build::BuildArgs;
@@ -90,24 +89,20 @@ const PLATFORMS: [(Platform, &str); 2] = [
     (Platform::Nomad, "A Nomad job for each service and job"),
 ];
 
-const ENVOY: &str = "envoy";
-
 #[derive(Debug, Clone, Copy)]
 enum CompileFormat {
     Nodes(Target),
     Monitoring(Monitoring),
     Machines(MachineFiles, &'static str),
-    Envoy,
     Platform(Platform),
 }
 
 fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
-    let envoy = PossibleValue::new(ENVOY).help("An Envoy configuration for each gateway");
     let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
     let platforms = PLATFORMS.map(|(platform, summary)| PossibleValue::new(platform.name()).help(summary));
-    let all = nodes.into_iter().chain(platforms).chain(machines).chain([envoy]).chain(monitoring);
+    let all = nodes.into_iter().chain(platforms).chain(machines).chain(monitoring);
     PossibleValuesParser::new(all).try_map(|name| {
         if let Some((platform, _)) = PLATFORMS.iter().find(|(platform, _)| platform.name() == name) {
             return Ok(CompileFormat::Platform(*platform));
@@ -117,7 +112,6 @@ fn formats() -> impl TypedValueParser<Value = CompileFormat> {
         }
         match MONITORING.iter().find(|(own, ..)| *own == name) {
             Some((.., files)) => Ok(CompileFormat::Monitoring(*files)),
-            None if name == ENVOY => Ok(CompileFormat::Envoy),
             None => name.parse().map(CompileFormat::Nodes),
         }
     })
@@ -156,7 +150,6 @@ pub(crate) fn run(arguments: &CompileArgs) -> Result<u8, CommandError> {
             let (spec, infrastructure) = load()?;
             write_texts(files(&spec, &infrastructure), &arguments.out, function)
         }
-        CompileFormat::Envoy => write_envoy(&load()?.0, arguments),
         CompileFormat::Platform(_) => unreachable!("`Cli::run` has forwarded it to an add-on"),
     }
     .map(|()| 0)
@@ -170,9 +163,7 @@ fn write_nodes(
 ) -> Result<(), CommandError> {
     agentless_warnings(&spec).iter().for_each(|warning| warn(warning));
     if !spec.ingress.routes.is_empty() {
-        warn(
-            "these files do not serve the routes of services; `--target envoy` writes them for a gateway with a domain",
-        );
+        warn("these files do not serve the routes of services, because only agents run Icefield's proxy");
     }
     let (spec, left_out) = without_agents(&spec);
     for name in left_out {
@@ -291,21 +282,6 @@ fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<No
     let placement = place(spec, allow_unplaced)?;
     let plans = compile(&Fleet { spec, units: &units_of(spec), addresses: &BTreeMap::new() }, &placement);
     Ok((placement, plans))
-}
-
-/// Writes a file for each gateway. Its endpoints are those of the files for nodes.
-fn write_envoy(spec: &Spec, arguments: &CompileArgs) -> Result<(), CommandError> {
-    spec.ingress.routes.iter().filter_map(ServiceRoute::error).for_each(|error| warn(&error));
-    let (rest, _) = without_agents(spec);
-    let endpoints = endpoints_in(&plans(&rest, arguments.allow_unplaced)?.1);
-    let mut files = Vec::new();
-    for (name, gateway) in spec.gateways() {
-        let ports = &spec.services[name].unit.ports;
-        let envoy = EnvoyGateway { gateway, ports, address: Ipv4Addr::UNSPECIFIED.into(), endpoints: &endpoints };
-        envoy.notes(&rest).iter().for_each(|note| warn(&format!("{name}: {note}")));
-        files.push((format!("{}.json", name.file_name()), format!("{:#}\n", envoy.static_config())));
-    }
-    write_texts(files, &arguments.out, "gateway()")
 }
 
 fn warn(text: &str) {

@@ -6,8 +6,6 @@ pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod build;
-#[cfg(feature = "linux")]
-pub(crate) mod cache;
 pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod compile;

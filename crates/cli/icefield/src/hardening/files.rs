@@ -18,7 +18,7 @@ pub(crate) fn check(programs: &[Daemon], also: &[PathBuf], login: Option<&Path>)
     directories.sort();
     directories.dedup();
     if directories.is_empty() {
-        let reason = "no Icefield server, agent or cache found; run this as root, or pass its directory with --data";
+        let reason = "no Icefield server or agent found; run this as root, or pass its directory with --data";
         return vec![Finding::skipped("1", "Key files are private", reason), login_file(login)];
     }
     vec![

@@ -7,12 +7,12 @@ use procfs::net::TcpState;
 use procfs::process::{FDTarget, LimitValue, MountInfo, Process, all_processes};
 use procfs::{ProcError, ProcResult};
 
-/// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
+/// A running server or agent of Icefield on this machine, as the kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Daemon {
     /// The daemon's PID.
     pub(crate) pid: i32,
-    /// The subcommand that the daemon runs: server, agent or cache.
+    /// The subcommand that the daemon runs: server or agent.
     pub(crate) role: Role,
     /// Its command line, without the program's own name, and with the options that its environment sets.
     pub(crate) arguments: Vec<String>,
@@ -36,7 +36,6 @@ const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
 pub(crate) enum Role {
     Server,
     Agent,
-    Cache,
     /// The network-facing process of a git endpoint.
     GitListener,
 }
@@ -46,7 +45,6 @@ impl Role {
         match word {
             "server" => Some(Self::Server),
             "agent" => Some(Self::Agent),
-            "cache" => Some(Self::Cache),
             "git-listener" => Some(Self::GitListener),
             _ => None,
         }
@@ -57,14 +55,13 @@ impl Role {
         match self {
             Self::Server => "server",
             Self::Agent => "agent",
-            Self::Cache => "cache",
             Self::GitListener => "git-listener",
         }
     }
 }
 
 impl Daemon {
-    /// Returns all servers, agents and caches of this machine except those of `icefield dev` and of containers, and the number of
+    /// Returns all servers and agents of this machine except those of `icefield dev` and of containers, and the number of
     /// processes that this user may not examine.
     ///
     /// # Errors

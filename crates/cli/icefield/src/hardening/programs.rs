@@ -8,8 +8,7 @@ use super::{Daemon, Finding, Outcome};
 /// Checks how `programs` run.
 pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     if programs.is_empty() {
-        let reason =
-            "no Icefield server, agent or cache found on this machine; run this as root on each server and node";
+        let reason = "no Icefield server or agent found on this machine; run this as root on each server and node";
         return vec![Finding::skipped("2", "Icefield's daemons on this machine are confined", reason)];
     }
     let servers = || programs.iter().filter(|program| program.role != Role::Agent);
@@ -19,7 +18,7 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     vec![
         Finding::new(
             "2.1",
-            "Servers, caches and git listeners run unprivileged",
+            "Servers and git listeners run unprivileged",
             Outcome::Warn,
             named(servers().filter(|program| program.privileged).collect(), "has privileges"),
             "CapabilityBoundingSet= in its unit, or User= if the data directory belongs to that user",
@@ -33,7 +32,7 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
         ),
         Finding::new(
             "2.3",
-            "Servers, caches and git listeners run in a sandbox",
+            "Servers and git listeners run in a sandbox",
             Outcome::Warn,
             named(
                 servers().filter(|program| !(program.no_new_privileges && program.system_is_read_only)).collect(),

@@ -194,16 +194,6 @@ impl Client {
         Ok(self.call(GetEndpoints, [service], &()).await?.endpoints)
     }
 
-    /// Returns the endpoints of `service` once their index is greater than `after` or `wait` is over.
-    pub async fn watch_endpoints(
-        &self,
-        service: &ServiceName,
-        after: Option<u64>,
-        wait: Duration,
-    ) -> Result<ServiceEndpoints, ClientError> {
-        self.send_json(self.prepare(GetEndpoints, [service], &())?.wait(after, wait)).await
-    }
-
     /// Returns the changes of all services' endpoints since `known`, once there are any or `wait` is over. Without
     /// `known`, it returns all endpoints at once.
     pub async fn changed_endpoints(

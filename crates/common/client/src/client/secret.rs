@@ -36,11 +36,6 @@ impl Client {
         self.send_json(call.query("force", force).query_if("namespace", namespace)).await
     }
 
-    /// Returns the secrets that the config of `node` references. Restricted to the node's agent.
-    pub async fn node_secrets(&self, node: &Name) -> Result<NodeSecrets, ClientError> {
-        self.call(GetNodeSecrets, [node], &()).await
-    }
-
     /// Like [`Self::node_secrets`], but only for the given versions.
     pub async fn some_node_secrets(
         &self,

@@ -30,7 +30,6 @@ fn whole() -> Heartbeat {
         preparing: vec!["web/0".parse().unwrap()],
         endpoints: [(name("db"), None)].into(),
         problems: vec![icefield_api::NodeProblem::new(icefield_api::NodeProblemKind::FirewallFailed, "a detail")],
-        drift: vec!["a unit was changed".into()],
         disk: Some(FullDisk::new(5 << 20, "/data".as_ref())),
         foreign_ports: vec![20_000],
         killed: Vec::new(),

@@ -42,8 +42,6 @@ pub(crate) struct NodeObservation {
     pub(crate) generation: GenerationNumber,
     /// The problems that its agent reports.
     pub(crate) problems: Vec<icefield_api::NodeProblem>,
-    /// The drift in its replicas' units that the agent recently reverted.
-    pub(crate) drift: Vec<Line>,
     /// The agent's report of its NixOS system, if it activates any.
     pub(crate) system: Option<SystemReport>,
     /// The disk of its agent's directory, if it is nearly full.
@@ -120,7 +118,6 @@ impl NodeObservation {
             cache: heartbeat.cache,
             generation: heartbeat.generation,
             problems: heartbeat.problems,
-            drift: heartbeat.drift,
             system: heartbeat.system,
             // An agent's last heartbeat before its successor takes over does not report the disk.
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },

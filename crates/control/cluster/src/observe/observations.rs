@@ -165,9 +165,6 @@ impl Observations {
             let drifted: Vec<&str> = drifted.iter().map(Line::as_str).collect();
             news.push(Line::from(drifted.join("; ")));
         }
-        if let Some(before) = before {
-            news.extend(observed.drift.iter().filter(|drift| !before.drift.contains(drift)).cloned());
-        }
         if let Some(before) = before
             && visible
         {

@@ -46,7 +46,7 @@ struct CallGraph {
     uses: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
     /// The on-demand services that each gateway routes to.
     routes: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
-    /// The services that a request could not wake: those behind Envoy, and those without a known caller.
+    /// The services that a request could not wake: they have no known caller.
     always_awake: BTreeSet<ServiceName>,
 }
 
@@ -160,12 +160,7 @@ impl CallGraph {
         }
         for (name, gateway) in spec.gateways() {
             let routed = spec.idle_timeouts(gateway.services()).into_keys();
-            // A gateway that Envoy serves is no daemon.
-            if spec.services.get(name).is_some_and(|service| service.daemon) {
-                graph.routes.insert(name.clone(), routed.collect());
-            } else {
-                graph.always_awake.extend(routed);
-            }
+            graph.routes.insert(name.clone(), routed.collect());
         }
         let called: BTreeSet<&ServiceName> = graph.uses.values().chain(graph.routes.values()).flatten().collect();
         graph.always_awake.extend(graph.idle_timeouts.keys().filter(|name| !called.contains(name)).cloned());

@@ -34,7 +34,7 @@ pub fn routes(state: &State) -> RouteList {
     }
     let domain = shared.and_then(|name| spec.gateway(name)?.domain.clone());
     let mut gateway_nodes = BTreeMap::new();
-    for (name, _) in spec.declared_gateways().filter(|(name, _)| spec.services[*name].daemon) {
+    for (name, _) in spec.declared_gateways() {
         let replicas = state.placed.placement().service(name.as_str());
         gateway_nodes.insert(name.clone(), replicas.map(|(_, assignment)| assignment.node.clone()).collect());
     }

@@ -113,7 +113,7 @@ fn routes_by_certificate<'a>(
 /// True if the gateway has the route, if only to respond with 503. A host name without such a route counts as the operator's.
 const fn is_on_gateway(route: &ServiceRoute) -> bool {
     match &route.rejection {
-        None | Some(RouteRejection::NoSecrets | RouteRejection::NoBackend(_) | RouteRejection::Denied { .. }) => true,
+        None | Some(RouteRejection::NoBackend(_) | RouteRejection::Denied { .. }) => true,
         Some(
             RouteRejection::NoGateway
             | RouteRejection::NotGranted

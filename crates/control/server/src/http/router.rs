@@ -128,6 +128,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(SendPackage, packages::receive),
         route(PublishClosure, closure_cache::publish),
         route(GetClosure, closure_cache::manifest),
+        route(GetNixCacheFile, closure_cache::substituter_file),
+        route(GetNixCacheNar, packages::files),
         route(GetPackageInfo, packages::info),
         route(GetPackage, packages::files),
         route(SendKeepalive, heartbeats::alive),

@@ -11,6 +11,7 @@ use axum::response::IntoResponse;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::service::Service;
 use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
@@ -147,12 +148,26 @@ fn claim_slot(slot: &ConnectionSlot, identity: &Identity) -> Result<(), icefield
     }
 }
 
+/// Turns the password of `Authorization: Basic` into a bearer token, because Nix can send nothing else. Browsers never store such a
+/// password, since no response asks for one.
+fn accept_basic_credentials(headers: &mut HeaderMap) {
+    let bearer = headers.get(AUTHORIZATION).and_then(|value| {
+        let credentials = data_encoding::BASE64.decode(value.as_bytes().strip_prefix(b"Basic ")?).ok()?;
+        let (_user, password) = str::from_utf8(&credentials).ok()?.split_once(':')?;
+        HeaderValue::try_from(format!("Bearer {password}")).ok()
+    });
+    if let Some(bearer) = bearer {
+        headers.insert(AUTHORIZATION, bearer);
+    }
+}
+
 impl Service<Request<Incoming>> for Requests {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        accept_basic_credentials(request.headers_mut());
         if let Some(token) = &self.token
             && let Err(rejection) = authorize_local(token, request.headers())
             // A browser has no token before it has the page.

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +27,15 @@ pub(crate) struct PackageReplicator {
     requested: watch::Sender<BTreeSet<PathHash>>,
     /// Changes whenever a package has arrived.
     arrived: watch::Sender<()>,
+    index: tokio::sync::Mutex<StorePathIndex>,
+}
+
+/// The narinfos of all closures. Only substitution by `nix` needs them by hash, so they are read on demand.
+#[derive(Default)]
+struct StorePathIndex {
+    /// The manifests that were read.
+    manifests: BTreeSet<icefield_spec::StorePath>,
+    narinfos: HashMap<PathHash, String>,
 }
 
 /// The packages that a state needs.
@@ -59,6 +68,7 @@ impl PackageReplicator {
             http,
             requested: watch::Sender::default(),
             arrived: watch::Sender::default(),
+            index: tokio::sync::Mutex::default(),
         })
     }
 
@@ -126,6 +136,26 @@ impl PackageReplicator {
         let name = package.base_name().parse().map_err(io::Error::other)?;
         let packages = self.packages.clone();
         blocking(move || packages.manifest(&name)).await.map_err(io::Error::other)?
+    }
+
+    /// Returns the narinfo of a store path that is in one of the closures.
+    pub(crate) async fn find_store_path(&self, hash: PathHash) -> io::Result<Option<String>> {
+        let state = self.group.state().await;
+        let manifests: BTreeSet<_> = state.closures.values().map(|closure| &closure.manifest).collect();
+        let mut index = self.index.lock().await;
+        if !index.manifests.iter().all(|known| manifests.contains(known)) {
+            *index = StorePathIndex::default();
+        }
+        for package in manifests {
+            if !index.manifests.contains(package)
+                && let Some(manifest) = self.manifest(package).await?
+            {
+                let narinfos = manifest_narinfos(&manifest)?;
+                index.narinfos.extend(narinfos.iter().map(|info| (info.path.hash(), info.to_string())));
+                index.manifests.insert(package.clone());
+            }
+        }
+        Ok(index.narinfos.get(&hash).cloned())
     }
 
     /// Returns the packages that closures consist of, given those with their manifests.

@@ -50,35 +50,45 @@ pub async fn publish(
     report: &dyn Fn(&str),
 ) -> Result<(), CommandError> {
     for root in closures_of(spec) {
-        let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot upload {root}"), error);
         let is_system = spec.bases.values().any(|base| base.system.as_ref() == Some(root));
-        let Some(manifest) = local_manifest(nix, root, is_system).map_err(|error| failed(&error))? else { continue };
-        let mut missing = client.call(PublishClosure, [], &manifest).await?.missing;
-        missing.retain(|path| manifest.paths.contains_key(path));
-        if missing.is_empty() {
-            continue;
-        }
-        for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > MAX_PACKAGE_SIZE) {
-            report(&format!(
-                "{path} is too large for the cluster's cache; nodes must find it in their own substituters"
-            ));
-        }
-        let bytes = missing.iter().map(|path| manifest.paths[path].nar_size).sum();
-        report(&format!("sending {}: {} with {} …", root.short(), count(missing.len() as u64, "path"), size(bytes)));
-        let send = async |path: &StorePath| {
-            let source = PathBuf::from(nix.config().physical_path(path.as_str()));
-            let packer = packages.clone();
-            // On this thread, a large path would let the other uploads' connections time out.
-            let packed = tokio::task::spawn_blocking(move || packer.pack_store_path(&source)).await;
-            let packed = packed.map_err(|error| failed(&error))?;
-            let package = path_in_cluster(&packed.map_err(|error| failed(&error))?)?;
-            Ok::<_, CommandError>(send_from(packages, client, [&package], |_| {}).await?)
-        };
-        stream::iter(missing.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_UPLOADS, |path| send(path)).await?;
-        if let Some(path) = client.call(PublishClosure, [], &manifest).await?.missing.first() {
-            return Err(CommandError::new(format!("{path} was uploaded, but is still missing from the cluster"))
-                .hint("apply again; `nix store verify` shows whether the local path is corrupt"));
-        }
+        publish_closure(client, (nix, packages), root, is_system, report).await?;
+    }
+    Ok(())
+}
+
+/// Like [`publish`], for one closure.
+pub(crate) async fn publish_closure(
+    client: &Client,
+    (nix, packages): (&Nix, &Packages),
+    root: &StorePath,
+    is_system: bool,
+    report: &dyn Fn(&str),
+) -> Result<(), CommandError> {
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot upload {root}"), error);
+    let Some(manifest) = local_manifest(nix, root, is_system).map_err(|error| failed(&error))? else { return Ok(()) };
+    let mut missing = client.call(PublishClosure, [], &manifest).await?.missing;
+    missing.retain(|path| manifest.paths.contains_key(path));
+    if missing.is_empty() {
+        return Ok(());
+    }
+    for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > MAX_PACKAGE_SIZE) {
+        report(&format!("{path} is too large for the cluster's cache; nodes must find it in their own substituters"));
+    }
+    let bytes = missing.iter().map(|path| manifest.paths[path].nar_size).sum();
+    report(&format!("sending {}: {} with {} …", root.short(), count(missing.len() as u64, "path"), size(bytes)));
+    let send = async |path: &StorePath| {
+        let source = PathBuf::from(nix.config().physical_path(path.as_str()));
+        let packer = packages.clone();
+        // On this thread, a large path would let the other uploads' connections time out.
+        let packed = tokio::task::spawn_blocking(move || packer.pack_store_path(&source)).await;
+        let packed = packed.map_err(|error| failed(&error))?;
+        let package = path_in_cluster(&packed.map_err(|error| failed(&error))?)?;
+        Ok::<_, CommandError>(send_from(packages, client, [&package], |_| {}).await?)
+    };
+    stream::iter(missing.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_UPLOADS, |path| send(path)).await?;
+    if let Some(path) = client.call(PublishClosure, [], &manifest).await?.missing.first() {
+        return Err(CommandError::new(format!("{path} was uploaded, but is still missing from the cluster"))
+            .hint("apply again; `nix store verify` shows whether the local path is corrupt"));
     }
     Ok(())
 }

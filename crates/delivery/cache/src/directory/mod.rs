@@ -3,46 +3,36 @@
 //! | file | contents |
 //! |---|---|
 //! | `nix-cache-info` | the cache metadata |
-//! | `HASH.narinfo`, `HASH.ls` | a path's metadata, and the listing of its files |
+//! | `HASH.narinfo` | a path's metadata |
 //! | `nar/NAME` | a NAR |
-//! | `log/`, `realisations/`, … | other files that Nix uploads to a cache |
-//! | `.incoming/` | uploads that are not complete yet, or wait for their narinfo |
-//! | `.quarantine/` | files that were found to be corrupt |
+//! | `.incoming/` | files that are not complete yet |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
 mod gc;
 mod stamp;
 mod temp_file;
-#[cfg(test)]
-mod tests;
-mod verify;
 
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use hyper::header::HeaderValue;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, getpid, test_kill_process};
 
-pub use self::gc::{GcOptions, GcReport};
 pub(crate) use self::stamp::FileStamp;
 pub(crate) use self::temp_file::TempFile;
-pub(crate) use self::verify::check_file;
-pub use self::verify::{CorruptFile, Verification};
 use crate::cache_info::CacheInfo;
 use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo, is_file_name};
-use crate::store_path::{PathHash, StoreDir, StorePath};
+use crate::store_path::{PathHash, StoreDir};
 
 /// The number of narinfos that are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;
-/// The TTL of an uploaded NAR that has no narinfo yet.
+/// The TTL of an incomplete upload.
 const PENDING_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// An on-disk binary cache. Its methods do blocking I/O.
@@ -54,8 +44,6 @@ pub struct Directory {
     /// The files whose hash was verified, with their state at that time.
     verified: Mutex<HashMap<String, FileStamp>>,
     temp_counter: AtomicU64,
-    /// Locked while a path is published.
-    publish_lock: Mutex<()>,
 }
 
 /// A narinfo in the directory.
@@ -63,15 +51,6 @@ pub struct Directory {
 pub(crate) struct CachedNarInfo {
     pub(crate) info: Arc<NarInfo>,
     stamp: FileStamp,
-    /// The response body, rendered on first request.
-    pub(crate) response: OnceLock<NarInfoResponse>,
-}
-
-/// A rendered narinfo response.
-#[derive(Debug, Clone)]
-pub(crate) struct NarInfoResponse {
-    pub(crate) text: Bytes,
-    pub(crate) etag: HeaderValue,
 }
 
 /// An open NAR file.
@@ -80,17 +59,6 @@ pub(crate) struct NarFile {
     pub(crate) file: File,
     pub(crate) size: u64,
     pub(crate) stamp: FileStamp,
-}
-
-/// A missing dependency that prevents publishing a path.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MissingDependency {
-    /// A referenced store path.
-    #[error("reference {0} is not in the cache; upload it first")]
-    Reference(StorePath),
-    /// The store path's NAR, which may have been removed since it was uploaded.
-    #[error("{0} is no longer in the cache; upload it again")]
-    Nar(String),
 }
 
 /// An error opening a cache directory.
@@ -161,7 +129,6 @@ impl Directory {
             narinfo_cache: Mutex::default(),
             verified: Mutex::default(),
             temp_counter: AtomicU64::default(),
-            publish_lock: Mutex::default(),
         };
         if new {
             directory.write("nix-cache-info", directory.info.to_string().as_bytes()).map_err(failed(&file))?;
@@ -179,7 +146,7 @@ impl Directory {
     ///
     /// # Errors
     /// Another process serves the directory, or it cannot be read.
-    pub fn sweep(&self) -> io::Result<File> {
+    pub(crate) fn sweep(&self) -> io::Result<File> {
         let incoming_path = self.path.join(".incoming");
         let lock = File::options().write(true).create(true).truncate(false).open(incoming_path.join(".serving"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
@@ -235,7 +202,7 @@ impl Directory {
                 info.store_dir.join(&info.path)
             )));
         }
-        let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
+        let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp });
         let mut narinfo_cache = self.narinfo_cache.lock();
         if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
             narinfo_cache.clear();
@@ -289,15 +256,6 @@ impl Directory {
         verified.insert(name.to_owned(), stamp);
     }
 
-    /// Reads an auxiliary file, such as a listing or a build log. Returns `None` if it does not exist.
-    pub(crate) fn read_extra_file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(self.path.join(name)) {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Creates a temporary file.
     pub(crate) fn temp_file(&self) -> io::Result<TempFile> {
         loop {
@@ -311,7 +269,7 @@ impl Directory {
         }
     }
 
-    /// Returns the staging path of an upload whose narinfo has not arrived yet.
+    /// Returns the staging path of an upload.
     pub(crate) fn incoming_path(&self, name: &str) -> PathBuf {
         self.path.join(".incoming").join(name)
     }
@@ -338,62 +296,15 @@ impl Directory {
         sync(parent)
     }
 
-    /// True if `name` is an existing realisation and `bytes` maps the same build to a different output. Realisations must not be
-    /// overwritten, because clients that trust the cache do not verify them.
-    pub(crate) fn conflicts_with_realisation(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
-        if !name.starts_with("realisations/") && !name.starts_with("build-trace-v2/") {
-            return Ok(false);
-        }
-        let path = |bytes: &[u8]| {
-            let record: serde_json::Value = serde_json::from_slice(bytes).ok()?;
-            record["outPath"].as_str().map(str::to_owned)
-        };
-        match fs::read(self.path.join(name)) {
-            Ok(before) => Ok(path(&before) != path(bytes)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Returns a guard that serializes publishing.
-    pub(crate) fn publish_lock(&self) -> MutexGuard<'_, ()> {
-        self.publish_lock.lock()
-    }
-
-    /// Publishes a path: moves `nar` into place, if given, then writes the narinfo. Every reference must be in this cache or known to
-    /// `elsewhere`; otherwise the missing dependency is returned and the path stays invisible.
-    pub(crate) fn publish(
-        &self,
-        info: &NarInfo,
-        nar: Option<PathBuf>,
-        listing: Option<PathBuf>,
-        elsewhere: &dyn Fn(PathHash) -> bool,
-    ) -> io::Result<Result<(), MissingDependency>> {
-        // The shared lock keeps paths from being removed until this one is published with its references. Paths that
-        // were removed earlier are found to be missing.
+    /// Publishes a path. `place` moves its NAR to the given place.
+    pub(crate) fn publish(&self, info: &NarInfo, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        // Garbage collection would take a NAR without a narinfo for an orphan.
         let _lock = self.lock(FlockOperation::LockShared)?;
-        let missing = info.references.iter().find(|reference| {
-            let hash = reference.hash();
-            **reference != info.path && !self.has(hash) && !elsewhere(hash)
-        });
-        if let Some(missing) = missing {
-            return Ok(Err(MissingDependency::Reference(missing.clone())));
-        }
-        let Some(name) = info.file_name() else { return Ok(Err(MissingDependency::Nar(info.url.clone()))) };
-        if let Some(nar) = nar {
-            rename_if_exists(&nar, &self.nar_path(name))?;
-        }
-        // Sync even if the NAR was already in place: after a power failure, no narinfo may exist without its NAR.
+        let name = info.file_name().ok_or_else(|| io::Error::other(format!("{} is outside nar/", info.url)))?;
+        place(&self.nar_path(name))?;
+        // After a power failure, no narinfo may exist without its NAR.
         sync(&self.path.join("nar"))?;
-        if !self.nar_path(name).try_exists()? {
-            return Ok(Err(MissingDependency::Nar(info.url.clone())));
-        }
-        let hash = info.path.hash();
-        if let Some(listing) = listing {
-            rename_if_exists(&listing, &self.path.join(format!("{hash}.ls")))?;
-        }
-        self.write(&format!("{hash}.narinfo"), info.to_string().as_bytes())?;
-        Ok(Ok(()))
+        self.write(&format!("{}.narinfo", info.path.hash()), info.to_string().as_bytes())
     }
 
     fn lock(&self, how: FlockOperation) -> io::Result<File> {
@@ -403,15 +314,7 @@ impl Directory {
     }
 }
 
-/// Renames a file. It may be gone, if another upload of the same NAR was faster.
-fn rename_if_exists(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// True if a temporary file belongs to another live process that is pushing into the same directory.
+/// True if a temporary file belongs to another live process that writes to the same directory.
 fn is_owned_by_other_process(temp_file: &str) -> bool {
     let pid = temp_file.split('-').next().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
     pid.is_some_and(|pid| pid != getpid() && test_kill_process(pid) != Err(rustix::io::Errno::SRCH))

@@ -1,5 +1,5 @@
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::compression::Compression;
 use crate::directory::{Directory, TempFile};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
-use crate::verifier::{FileHashes, NarVerifier};
+use crate::verifier::NarVerifier;
 
 /// The maximum number of attempts per source when the connection drops.
 const MAX_ATTEMPTS: usize = 3;
@@ -27,7 +27,6 @@ const BUFFERED_CHUNKS: usize = 2;
 /// An in-flight NAR download. All clients that request the NAR tail the same file.
 pub(super) struct Download {
     info: Arc<NarInfo>,
-    unpack: bool,
     state: watch::Sender<State>,
 }
 
@@ -50,33 +49,21 @@ struct Partial {
     temp_file: TempFile,
     verifier: NarVerifier,
     received: u64,
-    unpack: bool,
     /// True if parts of the file came from different sources.
     has_mixed_sources: bool,
 }
 
 impl Partial {
-    fn begin(directory: &Directory, info: NarInfo, unpack: bool) -> io::Result<Self> {
-        let mut verifier = NarVerifier::new(&info.compression, info.nar_size)?;
+    fn begin(directory: &Directory, info: NarInfo) -> io::Result<Self> {
         let temp_file = directory.temp_file()?;
-        if unpack {
-            verifier = verifier.unpacking(temp_file.reader()?);
-        }
-        Ok(Self { info, temp_file, verifier, received: 0, unpack, has_mixed_sources: false })
+        let verifier = NarVerifier::new(&info.compression, info.nar_size)?.unpacking(temp_file.reader()?);
+        Ok(Self { info, temp_file, verifier, received: 0, has_mixed_sources: false })
     }
 
     fn take(mut self, chunk: &Bytes) -> io::Result<Self> {
         self.verifier.update(chunk)?;
-        if !self.unpack {
-            self.temp_file.write_all(chunk)?;
-        }
         self.received += chunk.len() as u64;
         Ok(self)
-    }
-
-    /// Returns the number of bytes that clients can read.
-    fn ready(&self) -> u64 {
-        if self.unpack { self.verifier.unpacked() } else { self.received }
     }
 }
 
@@ -125,9 +112,9 @@ enum SourceOutcome {
 }
 
 impl Download {
-    /// Prepares the download of the path that `info` describes. With `unpack`, the NAR is stored without compression.
-    pub(super) fn new(info: Arc<NarInfo>, unpack: bool) -> Self {
-        Self { info, unpack, state: watch::Sender::new(State::Waiting) }
+    /// Prepares the download of the path that `info` describes.
+    pub(super) fn new(info: Arc<NarInfo>) -> Self {
+        Self { info, state: watch::Sender::new(State::Waiting) }
     }
 
     /// Downloads the NAR from the first source that can serve all of it. Busy peers are retried for a while before failing over.
@@ -197,7 +184,7 @@ impl Download {
                 None => {
                     progress.round += 1;
                     fetcher.check_space(info.nar_size)?;
-                    Partial::begin(&fetcher.directory, info.clone(), self.unpack)?
+                    Partial::begin(&fetcher.directory, info.clone())?
                 }
             };
             let has_mixed_sources = partial.has_mixed_sources;
@@ -230,11 +217,10 @@ impl Download {
         Ok(SourceOutcome::Failed)
     }
 
-    /// True if a source has the same content: the same NAR if it is decompressed here, else the same file. The source's
+    /// True if a source has the same NAR. The source's
     /// signature is not checked again. So the size must match as well, because it limits the amount that is downloaded.
     fn has_same_content(&self, info: &NarInfo) -> bool {
-        let nar = |info: &NarInfo| (info.nar_hash, info.nar_size);
-        nar(info) == nar(&self.info) && (self.unpack || file_identity(info) == file_identity(&self.info))
+        (info.nar_hash, info.nar_size) == (self.info.nar_hash, self.info.nar_size)
     }
 
     fn fail(&self, problem: String) {
@@ -285,7 +271,7 @@ impl Download {
                 Ok(Err(error)) => return Err(Interrupted::from_error(error)),
                 Err(_) => return Err(Interrupted::cancelled()),
             };
-            let received = partial.ready();
+            let received = partial.verifier.unpacked();
             self.state.send_replace(State::Partial { round, file: Arc::clone(&file), received });
         }
         // If the size is not known, the hash shows whether the connection was closed too early.
@@ -307,7 +293,7 @@ impl Download {
             if let Some(problem) = hashes.mismatch(&partial.info) {
                 return Err(Interrupted::BadData(problem));
             }
-            publish(&directory, &info, partial.temp_file, hashes, partial.unpack).map_err(Interrupted::LocalFailure)
+            publish(&directory, &info, partial.temp_file).map_err(Interrupted::LocalFailure)
         });
         let (file, size) = stored.await.unwrap_or_else(|_| Err(Interrupted::cancelled()))?;
         self.state.send_replace(State::Complete { round, file, size });
@@ -327,27 +313,14 @@ impl Download {
 }
 
 /// Moves the downloaded file to its place and publishes its path. Returns the file and its size.
-fn publish(
-    directory: &Directory,
-    info: &NarInfo,
-    temp_file: TempFile,
-    hashes: FileHashes,
-    unpack: bool,
-) -> io::Result<(Arc<File>, u64)> {
+fn publish(directory: &Directory, info: &NarInfo, temp_file: TempFile) -> io::Result<(Arc<File>, u64)> {
     let file = Arc::new(temp_file.reader()?);
-    let (hash, size) = match unpack {
-        true => (hashes.nar_hash, hashes.nar_size),
-        false => (hashes.file_hash, hashes.file_size),
-    };
-    let name = format!("{}.nar{}", hash.base32(), info.compression.extension());
-    temp_file.persist(&directory.nar_path(&name))?;
+    let name = format!("{}.nar", info.nar_hash.base32());
+    directory.publish(&NarInfo { url: format!("nar/{name}"), ..info.unpacked() }, |to| temp_file.persist(to))?;
     if let Some(nar) = directory.nar(&name)? {
         directory.mark_verified(&name, nar.stamp);
     }
-    let kept = NarInfo { url: format!("nar/{name}"), file_hash: Some(hash), file_size: Some(size), ..info.clone() };
-    // Its references are fetched on demand.
-    directory.publish(&kept, None, None, &|_| true)?.map_err(io::Error::other)?;
-    Ok((file, size))
+    Ok((file, info.nar_size))
 }
 
 /// Returns the properties that identify a NAR file.

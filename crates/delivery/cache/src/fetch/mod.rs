@@ -1,11 +1,10 @@
 //! A pull-through cache: fetches paths from other caches, nearest first, verifies their signature and hash while streaming, and stores
 //! them.
 //!
-//! Concurrent requests for a path share one download. Nodes distribute each path peer to peer along a tree ([`Peers`]), so each node
-//! uploads it only a few times regardless of cluster size.
+//! Concurrent requests for a path share one download. NARs are stored uncompressed, so every node has identical bytes, and an
+//! interrupted download can resume from another node.
 
 mod download;
-mod peers;
 mod source;
 
 use std::collections::HashMap;
@@ -21,9 +20,7 @@ use tokio::time::timeout;
 
 use self::download::Download;
 pub(crate) use self::download::Reader;
-pub use self::peers::{Peer, Peers};
 pub use self::source::Source;
-pub(crate) use self::source::with_causes;
 use crate::directory::Directory;
 use crate::narinfo::NarInfo;
 use crate::packages::MAX_PACKAGE_SIZE;
@@ -58,7 +55,6 @@ pub struct Fetcher {
     lookups: Mutex<HashMap<PathHash, Lookup>>,
     lookup_cache: Mutex<HashMap<PathHash, (Instant, Option<LocatedPath>)>>,
     downloads: Mutex<HashMap<PathHash, Arc<Download>>>,
-    unpack: bool,
     packages: bool,
     /// Limits concurrent downloads.
     download_permits: Semaphore,
@@ -66,12 +62,23 @@ pub struct Fetcher {
     source_errors: Mutex<Vec<String>>,
 }
 
+/// The nodes that are asked before the upstreams.
+#[derive(Debug)]
+pub struct Peers {
+    own_name: String,
+    sources: Vec<Arc<Source>>,
+}
+
+impl Peers {
+    /// Creates the peers of the node `name`, nearest first.
+    pub fn new(name: impl Into<String>, sources: impl IntoIterator<Item = Source>) -> Self {
+        Self { own_name: name.into(), sources: sources.into_iter().map(Arc::new).collect() }
+    }
+}
+
 /// Options for downloads.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchOptions {
-    /// True to store and serve NARs uncompressed. Every node then has identical bytes, so an interrupted download can resume from another
-    /// node.
-    pub unpack: bool,
     /// True if the paths are packages, which are content-addressed and need no signature.
     pub packages: bool,
     /// The maximum number of concurrent downloads. The rest are queued.
@@ -82,7 +89,7 @@ pub struct FetchOptions {
 
 impl Default for FetchOptions {
     fn default() -> Self {
-        Self { unpack: false, packages: false, max_concurrent: 1 << 10, reserve: 0 }
+        Self { packages: false, max_concurrent: 1 << 10, reserve: 0 }
     }
 }
 
@@ -127,16 +134,6 @@ impl Fetcher {
     /// Creates a fetcher that tries the peers first, if any, then the upstreams in order. It stores paths in `directory`, and accepts only
     /// those signed by a trusted key.
     pub fn new(
-        directory: Arc<Directory>,
-        peers: Option<Peers>,
-        upstreams: Vec<Source>,
-        trusted: Vec<PublicKey>,
-    ) -> Arc<Self> {
-        Self::with_options(FetchOptions::default(), directory, peers, upstreams, trusted)
-    }
-
-    /// Like [`new`](Self::new), with options.
-    pub fn with_options(
         options: FetchOptions,
         directory: Arc<Directory>,
         peers: Option<Peers>,
@@ -144,7 +141,6 @@ impl Fetcher {
         trusted: Vec<PublicKey>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            unpack: options.unpack,
             packages: options.packages,
             download_permits: Semaphore::new(options.max_concurrent.max(1)),
             reserve: options.reserve,
@@ -235,7 +231,7 @@ impl Fetcher {
                 let this = Arc::clone(self);
                 let via = self.extended_via(via);
                 let query_sources = async move {
-                    let found = this.query_sources(hash, this.sources(hash), via).await;
+                    let found = this.query_sources(hash, this.sources(), via).await;
                     this.lookups.lock().remove(&hash);
                     if let Ok(found) = &found {
                         this.cache_lookup(hash, found.clone());
@@ -278,7 +274,7 @@ impl Fetcher {
                 }
                 Ok(Some(info)) => match self.rejection_reason(hash, &info) {
                     None => {
-                        let info = Arc::new(if self.unpack { info.unpacked() } else { info });
+                        let info = Arc::new(info.unpacked());
                         return Ok(Some(LocatedPath { info, source }));
                     }
                     Some(problem) => {
@@ -338,13 +334,13 @@ impl Fetcher {
         let download = {
             let mut downloads = self.downloads.lock();
             let begin = || {
-                let mut sources = self.sources(hash);
+                let mut sources = self.sources();
                 // The source whose narinfo was accepted is queried first.
                 if let Some(known) = &known {
                     sources.retain(|source| !Arc::ptr_eq(source, &known.source));
                     sources.insert(0, Arc::clone(&known.source));
                 }
-                let download = Arc::new(Download::new(Arc::clone(info), self.unpack));
+                let download = Arc::new(Download::new(Arc::clone(info)));
                 let this = Arc::clone(self);
                 let running = Arc::clone(&download);
                 let via = self.extended_via(via);
@@ -363,21 +359,21 @@ impl Fetcher {
     }
 
     /// Returns the sources of a path, nearest first.
-    fn sources(&self, hash: PathHash) -> Vec<Arc<Source>> {
-        let peers = self.peers.iter().flat_map(|peers| peers.sources(hash));
+    fn sources(&self) -> Vec<Arc<Source>> {
+        let peers = self.peers.iter().flat_map(|peers| peers.sources.iter().cloned());
         peers.chain(self.upstreams.iter().cloned()).collect()
     }
 
     /// True if this node has already forwarded the request, or the hop limit is exceeded.
     fn is_loop(&self, via: Option<&str>) -> bool {
         let (Some(peers), Some(via)) = (&self.peers, via) else { return false };
-        via.split(',').any(|name| name == peers.own_name()) || via.split(',').count() >= MAX_HOPS
+        via.split(',').any(|name| name == peers.own_name) || via.split(',').count() >= MAX_HOPS
     }
 
     /// Returns the value of the `VIA_HEADER` header for further requests: the peers that the request has passed, and this
     /// node.
     fn extended_via(&self, via: Option<&str>) -> Option<String> {
-        let own = self.peers.as_ref()?.own_name();
+        let own = &self.peers.as_ref()?.own_name;
         Some(via.map_or_else(|| own.to_owned(), |via| format!("{via},{own}")))
     }
 }

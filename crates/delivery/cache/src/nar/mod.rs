@@ -1,12 +1,10 @@
 //! The NAR, the archive format in which Nix hashes and transfers store paths. Equal contents give equal bytes.
 //!
-//! [`pack`](pack()) creates one from the file system, [`Parser`] parses one incrementally, and `Listing` writes its file listing.
+//! [`pack`](pack()) creates one from the file system, and [`Parser`] parses one incrementally.
 
-mod listing;
 mod pack;
 mod parse;
 
-pub(crate) use self::listing::Listing;
 pub(crate) use self::pack::pack_selected;
 pub use self::pack::{Sink, pack};
 pub use self::parse::{Event, InvalidNar, Parser};

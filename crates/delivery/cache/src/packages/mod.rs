@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 
 pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;
-pub(crate) use self::unpack::unpack;
+pub use self::unpack::unpack_verified;
 pub use self::unpacked::UnpackedPackages;
 use crate::compression::Compression;
-use crate::directory::{Directory, DirectoryError, GcOptions, TempFile};
+use crate::directory::{Directory, DirectoryError, TempFile};
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
 use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
@@ -91,8 +91,7 @@ impl Packages {
     fn persist(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
-            temp_file.persist(&self.directory.nar_path(&file_name(&hashes)))?;
-            self.directory.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
+            self.directory.publish(&info, |to| temp_file.persist(to))?;
         }
         Ok(info.path)
     }
@@ -102,8 +101,8 @@ impl Packages {
     /// # Errors
     /// The package cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
-        let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: DISK_RESERVE_BYTES };
-        let fetcher = Fetcher::with_options(options, Arc::clone(&self.directory), None, sources, Vec::new());
+        let options = FetchOptions { packages: true, max_concurrent: 1, reserve: DISK_RESERVE_BYTES };
+        let fetcher = Fetcher::new(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }
 
@@ -155,10 +154,9 @@ impl Packages {
         needed: impl IntoIterator<Item = StorePath>,
         grace: Duration,
     ) -> io::Result<usize> {
-        let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
-        let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
+        let removed = self.directory.collect(&needed.into_iter().map(|path| path.hash()).collect(), grace)?;
         self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::PARTIAL_UPLOAD_TTL)))?;
-        Ok(removed.len())
+        Ok(removed)
     }
 
     fn remove_unfinished(&self, is_old: impl Fn(&Metadata) -> bool) -> io::Result<()> {
@@ -187,11 +185,6 @@ impl Sink for NarWriter {
         }
         self.temp_file.write_all(bytes)
     }
-}
-
-/// Returns the name of a package's file.
-fn file_name(hashes: &FileHashes) -> String {
-    format!("{}.nar", hashes.nar_hash.base32())
 }
 
 fn info(hashes: &FileHashes) -> NarInfo {

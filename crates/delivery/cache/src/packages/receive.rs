@@ -9,7 +9,6 @@ use icefield_fs::remove_tree;
 
 use super::{DISK_RESERVE_BYTES, MAX_PACKAGE_SIZE, Packages, info};
 use crate::compression::Compression;
-use crate::directory::check_file;
 use crate::store_path::StorePath;
 use crate::verifier::NarVerifier;
 
@@ -152,7 +151,7 @@ impl Packages {
     ) -> Result<(), ReceiveError> {
         let hashes = match verifier {
             Some(verifier) => verifier.finish(),
-            None => check_file(file, &Compression::None, MAX_PACKAGE_SIZE),
+            None => super::unpack::hash_file(file),
         };
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
@@ -166,6 +165,6 @@ impl Packages {
             return Ok(fs::remove_file(name)?);
         }
         file.sync_all()?;
-        Ok(self.directory.publish(&info, Some(name.to_owned()), None, &|_| true)?.map_err(io::Error::other)?)
+        Ok(self.directory.publish(&info, |to| fs::rename(name, to))?)
     }
 }

@@ -1,12 +1,14 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek as _, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use super::MAX_ENTRIES;
+use super::{MAX_ENTRIES, MAX_PACKAGE_SIZE};
 use crate::nar::{Event, Parser};
+use crate::verifier::{FileHashes, NarVerifier};
+use crate::{Compression, Hash};
 
 /// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -14,6 +16,32 @@ const CHUNK_SIZE: usize = 256 << 10;
 /// The modes of directories and executables, and of other files: world-readable and read-only.
 const EXECUTABLE: u32 = 0o555;
 const READABLE: u32 = 0o444;
+
+/// Extracts the NAR in `file` into the new directory `to`, if its hash is `expected`.
+///
+/// # Errors
+/// The NAR has another hash or is not that of a directory, or a file cannot be written.
+pub fn unpack_verified(mut file: &File, expected: Hash, to: &Path) -> io::Result<()> {
+    let found = hash_file(file)?.nar_hash;
+    if found != expected {
+        return Err(io::Error::other(format!("the NAR has the hash {found}, expected {expected}")));
+    }
+    file.rewind()?;
+    unpack(file, to)
+}
+
+/// Parses an uncompressed NAR from its beginning, and returns its hashes and sizes.
+pub(super) fn hash_file(mut file: &File) -> io::Result<FileHashes> {
+    file.rewind()?;
+    let mut verifier = NarVerifier::new(&Compression::None, MAX_PACKAGE_SIZE)?;
+    let mut chunk = vec![0; CHUNK_SIZE];
+    loop {
+        match file.read(&mut chunk)? {
+            0 => return verifier.finish(),
+            read => verifier.update(&chunk[..read])?,
+        }
+    }
+}
 
 /// Extracts a NAR into the new directory `to`. A malicious NAR cannot escape it: the parser rejects duplicate names and path traversal, so
 /// no symlink in the package is ever followed.

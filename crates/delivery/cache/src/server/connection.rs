@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 use super::client_limits::ClientLimitTable;
 use super::limits::{
     CLIENT_SHARE_DIVISOR, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, MAX_CONCURRENT_STREAMS, MAX_HEADER_BYTES, MAX_HEADERS,
-    READ_BUFFER_SIZE, STREAM_WINDOW,
+    READ_BUFFER_SIZE,
 };
 use super::response::Rejection;
 use super::route::Service;
@@ -26,9 +26,7 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
     let token = if let Security::Local(token) = &security { Some(token.clone()) } else { None };
     let security = match security {
         Security::Plain | Security::Local(_) => icefield_listen::Security::Plain,
-        Security::Keyring(keyring) | Security::Members(keyring) => {
-            icefield_listen::Security::Rotating(keyring.server_configs())
-        }
+        Security::Members(keyring) => icefield_listen::Security::Rotating(keyring.server_configs()),
         Security::Certificate(config) => icefield_listen::Security::Certificate(config),
     };
     let stall_timeout = cache.limits.stall_timeout;
@@ -42,7 +40,7 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
         write_timeout: stall_timeout,
         http2: Some(Http2 {
             streams: MAX_CONCURRENT_STREAMS,
-            window: Some(STREAM_WINDOW),
+            window: None,
             ping_interval: stall_timeout,
             ping_timeout: stall_timeout,
         }),
@@ -89,7 +87,7 @@ impl Host for Authenticator {
                 (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
                 (None, _) => None,
             };
-            // A connection stays open only once it has authenticated. Anyone may read from this cache, so any accepted request counts.
+            // A connection stays open only once it has authenticated.
             let kept = rejection.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
             let rejection = rejection.or_else(|| (!kept).then(Rejection::busy));
             // Record only the path: headers and the query string may carry credentials.

@@ -3,12 +3,8 @@ use std::time::Duration;
 /// The limits and timeouts of a cache server.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The maximum uncompressed size of an uploaded NAR, in bytes.
-    pub max_nar_size: u64,
     /// The maximum number of open connections.
     pub connections: usize,
-    /// The maximum number of uploads verified concurrently. The rest are queued.
-    pub uploads: usize,
     /// The maximum number of concurrent NAR transfers. Further requests are told to retry.
     pub nar_transfers: usize,
     /// The maximum number of reader threads that may block on clients; further requests are queued. Keep it well below the 512 threads of
@@ -24,9 +20,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_nar_size: 16 << 30,
             connections: 4096,
-            uploads: 4,
             nar_transfers: 1 << 20,
             reader_threads: 256,
             clear_when_idle: false,
@@ -49,11 +43,5 @@ pub(super) const MAX_HEADER_BYTES: usize = 32 << 10;
 pub(super) const READ_BUFFER_SIZE: usize = 128 << 10;
 /// The number of concurrent requests on an HTTP/2 connection.
 pub(super) const MAX_CONCURRENT_STREAMS: u32 = 32;
-/// The flow-control window of a request's body over HTTP/2, in bytes.
-pub(super) const STREAM_WINDOW: u32 = 512 << 10;
 /// The maximum number of header lines.
 pub(super) const MAX_HEADERS: usize = 64;
-/// The maximum size of an uploaded file that is not a NAR, such as a build log or a realisation, in bytes.
-pub(super) const MAX_EXTRA_FILE_SIZE: usize = 16 << 20;
-/// The number of bytes that must stay free on the disk after an upload.
-pub(super) const MIN_FREE_DISK: u64 = 16 << 20;

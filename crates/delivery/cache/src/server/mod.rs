@@ -1,19 +1,14 @@
-//! The HTTP server of the cache, with the protocol that Nix uses.
+//! The read-only HTTP server of the cache, with the protocol that Nix uses.
 
 mod body;
 mod buffers;
 mod client_limits;
 mod connection;
-mod etag;
 mod limits;
-mod metrics;
 mod range;
 mod read;
-mod republish;
 mod response;
 mod route;
-mod token;
-mod upload;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,20 +17,18 @@ use futures_util::future::BoxFuture;
 
 pub(crate) use self::body::Body;
 pub use self::limits::Limits;
-pub use self::token::Tokens;
 use crate::cache_info::CacheInfo;
 use crate::directory::Directory;
 use crate::fetch::Fetcher;
-use crate::signature::{PublicKey, SecretKey};
 use crate::store::NixStore;
 use crate::store_path::PathHash;
 
-/// The sources, the keys and the limits of a cache server.
-#[derive(Debug)]
+/// The sources and the limits of a cache server.
+#[derive(Debug, Default)]
 pub struct Cache {
     /// The cache metadata (`nix-cache-info`).
     pub info: CacheInfo,
-    /// The directory that it serves. It also receives uploads and the paths fetched from other caches.
+    /// The directory that it serves.
     pub directory: Option<Arc<Directory>>,
     /// The Nix store that the cache serves.
     pub store: Option<Arc<NixStore>>,
@@ -43,12 +36,6 @@ pub struct Cache {
     pub fetcher: Option<Arc<Fetcher>>,
     /// The per-closure fetchers, for requests that name a closure.
     pub closures: Option<Arc<dyn Closures>>,
-    /// The keys that sign every store path that the cache serves.
-    pub keys: Vec<SecretKey>,
-    /// The trusted keys for uploads. If empty, uploads need no signature.
-    pub trusted: Vec<PublicKey>,
-    /// The tokens that allow uploads.
-    pub tokens: Tokens,
     /// The server's limits.
     pub limits: Limits,
 }
@@ -66,8 +53,6 @@ pub enum Security {
     Plain,
     /// Plain HTTP on this machine only, with a local cluster's token in every request.
     Local(icefield_pki::LocalToken),
-    /// TLS with a cluster member's certificate.
-    Keyring(icefield_client::Keyring),
     /// mTLS, restricted to the nodes and servers of the cluster.
     Members(icefield_client::Keyring),
     /// TLS with any other certificate.

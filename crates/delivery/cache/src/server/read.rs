@@ -4,19 +4,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hyper::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG, HeaderValue, RANGE};
+use hyper::header::{ACCEPT_RANGES, CONTENT_RANGE, HeaderValue, RANGE};
 use hyper::{HeaderMap, StatusCode};
-use icefield_openmetrics::exposition::OPENMETRICS;
 use tokio::sync::mpsc;
 
 use super::Body;
 use super::client_limits::ClientLimits;
-use super::etag::{etag, matches_if_none_match, matches_if_range, quoted};
 use super::range::{RequestedRange, part};
 use super::response::{HttpResponse, Rejection, build_response, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
-use crate::directory::{Directory, NarFile, NarInfoResponse};
+use crate::directory::{Directory, NarFile};
 use crate::fetch::{CLOSURE_HEADER, FetchError, Fetcher, VIA_HEADER};
 use crate::hash::{Hash, Hasher};
 use crate::narinfo::NarInfo;
@@ -39,12 +37,6 @@ impl Service {
         client: &ClientLimits,
     ) -> Result<HttpResponse, Rejection> {
         match *target {
-            Target::Home => {
-                let home = "Icefield Nix binary cache; use this URL with `nix copy --from`\n";
-                Ok(text(StatusCode::OK, home))
-            }
-            Target::Health => Ok(text(StatusCode::OK, "ok\n")),
-            Target::Metrics => Ok(build_response(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
             Target::CacheInfo => Ok(build_response(
                 StatusCode::OK,
                 "text/x-nix-cache-info",
@@ -53,14 +45,8 @@ impl Service {
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
                 let sent = sent.ok_or_else(|| Rejection::not_found("path not found"))?;
-                let known = matches_if_none_match(headers, &sent.etag);
-                let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
-                let body = if known { Bytes::new() } else { sent.text };
-                let mut response = build_response(status, NARINFO, Body::Whole(body));
-                response.headers_mut().insert(ETAG, sent.etag);
-                Ok(response)
+                Ok(build_response(StatusCode::OK, NARINFO, Body::Whole(sent.into())))
             }
-            Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
                 let permits =
                     [&client.nar_transfers, &self.nar_transfers].map(|places| Arc::clone(places).try_acquire_owned());
@@ -72,28 +58,21 @@ impl Service {
                     body => Body::Counted { body: Box::new(body), _permits: [own, permit] },
                 }))
             }
-            Target::Extra(name) => {
-                let found =
-                    self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(name))?;
-                let found = found.ok_or_else(|| Rejection::not_found("file not found"))?;
-                let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
-                Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))
-            }
         }
     }
 
     /// Returns the narinfo to send: from the directory, else from the store, else from other caches.
-    async fn narinfo(&self, hash: PathHash, headers: &HeaderMap) -> Result<Option<NarInfoResponse>, Rejection> {
+    async fn narinfo(&self, hash: PathHash, headers: &HeaderMap) -> Result<Option<String>, Rejection> {
         let cache = &self.cache;
         if let Some(directory) = &cache.directory
             && let Some(kept) = directory.narinfo(hash)?
         {
-            return Ok(Some(kept.response.get_or_init(|| self.response(&kept.info)).clone()));
+            return Ok(Some(kept.info.to_string()));
         }
         if let Some(store) = &cache.store
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
         {
-            return Ok(Some(found.response.get_or_init(|| self.response(&found.info)).clone()));
+            return Ok(Some(found.info.to_string()));
         }
         if let Some(fetcher) = self.fetcher(headers).await
             && let Some(info) = fetcher.narinfo(hash, via(headers)).await.map_err(bad_gateway)?
@@ -102,7 +81,7 @@ impl Service {
             if let Some(name) = info.file_name() {
                 info.url = format!("nar/{name}?hash={hash}");
             }
-            return Ok(Some(self.response(&info)));
+            return Ok(Some(info.to_string()));
         }
         Ok(None)
     }
@@ -114,29 +93,6 @@ impl Service {
         }
         let closure = headers.get(CLOSURE_HEADER)?.to_str().ok()?.parse().ok()?;
         self.cache.closures.as_ref()?.fetcher(closure).await
-    }
-
-    fn response(&self, info: &NarInfo) -> NarInfoResponse {
-        let mut info = info.clone();
-        for key in &self.cache.keys {
-            info.sign(key);
-        }
-        let text = Bytes::from(info.to_string());
-        NarInfoResponse { etag: etag(&text), text }
-    }
-
-    async fn listing(&self, hash: PathHash) -> Result<HttpResponse, Rejection> {
-        let cache = &self.cache;
-        let mut found =
-            cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(&format!("{hash}.ls")))?;
-        if let (None, Some(store)) = (&found, &cache.store)
-            && let Some(path) = store.narinfo(hash).await.map_err(unavailable)?
-        {
-            let store = Arc::clone(store);
-            found = Some(blocking(move || store.listing(&path.info)).await?);
-        }
-        let found = found.ok_or_else(|| Rejection::not_found("path not found, or it has no listing"))?;
-        Ok(build_response(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
     /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the next chunk while
@@ -163,7 +119,7 @@ impl Service {
         {
             let size = found.info.nar_size;
             let permit = self.blocking_permit(client).await?;
-            return Ok(send(name, size, headers, |from, to| {
+            return Ok(send(size, headers, |from, to| {
                 let progress = permit.progress();
                 Body::store(store.nar(found, from..to, ahead, permit), to - from, progress)
             }));
@@ -176,12 +132,7 @@ impl Service {
                 return self.nar_file(fetcher.directory(), name, nar, headers, ahead, client).await;
             }
             let reader = fetcher.nar(&info, via(headers)).await.map_err(bad_gateway)?;
-            return Ok(match info.file_size {
-                Some(size) => {
-                    send(name, size, headers, |from, to| Body::Chunks(reader.send(from, to), Some(to - from)))
-                }
-                None => build_response(StatusCode::OK, NAR, Body::Chunks(reader.send(0, u64::MAX), None)),
-            });
+            return Ok(send(info.nar_size, headers, |from, to| Body::Chunks(reader.send(from, to), Some(to - from))));
         }
         Err(not_found())
     }
@@ -200,10 +151,10 @@ impl Service {
         let directory = Arc::clone(directory);
         if directory.is_verified(name, nar.stamp) {
             if !ahead {
-                return Ok(send(name, nar.size, headers, |from, to| Body::file(nar.file, from, to)));
+                return Ok(send(nar.size, headers, |from, to| Body::file(nar.file, from, to)));
             }
             let permit = self.blocking_permit(client).await?;
-            return Ok(send(name, nar.size, headers, |from, to| read_ahead(nar.file, from..to, permit)));
+            return Ok(send(nar.size, headers, |from, to| read_ahead(nar.file, from..to, permit)));
         }
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
         let hash = hash.ok_or_else(|| Rejection::not_found("only NARs named by their hash are served"))?;
@@ -224,7 +175,7 @@ impl Service {
                 Ok(nar.file)
             })
             .await?;
-            return Ok(send(name, size, headers, |from, to| Body::file(file, from, to)));
+            return Ok(send(size, headers, |from, to| Body::file(file, from, to)));
         }
         let permit = self.blocking_permit(client).await?;
         let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
@@ -250,21 +201,13 @@ impl Service {
                 }
             }
         });
-        Ok(send(name, size, headers, |_, _| Body::Chunks(receiver, Some(size))))
+        Ok(send(size, headers, |_, _| Body::Chunks(receiver, Some(size))))
     }
 }
 
 /// Sends a NAR, honoring the `Range` header.
-fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
-    // The name of a NAR contains its hash, so the contents for a name never change.
-    let tag = quoted(name);
-    if matches_if_none_match(headers, &tag) {
-        let mut known = build_response(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
-        known.headers_mut().insert(ETAG, tag);
-        return known;
-    }
-    let range =
-        if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
+fn send(size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
+    let range = headers.get(RANGE).and_then(|range| range.to_str().ok());
     let (mut sent, content_range) = match part(range, size) {
         RequestedRange::Whole => (build_response(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {
@@ -277,7 +220,6 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
         }
     };
     let headers = sent.headers_mut();
-    headers.insert(ETAG, tag);
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     if let Some(range) = content_range.and_then(|range| HeaderValue::try_from(range).ok()) {
         headers.insert(CONTENT_RANGE, range);
@@ -319,7 +261,7 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
     if is == hash {
         return Ok(());
     }
-    tracing::error!(name, "corrupt file with hash {is}; run `icefield cache verify --repair` to quarantine it");
+    tracing::error!(name, "corrupt file with hash {is}");
     let message = format!("nar/{name} is corrupt: its hash is {is}");
     // This kind of error becomes status 500, because it is not the client's fault.
     Err(io::Error::other(message))

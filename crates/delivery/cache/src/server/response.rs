@@ -1,7 +1,7 @@
 use std::io;
 
 use bytes::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use icefield_api::ErrorBody;
 
@@ -25,10 +25,6 @@ impl Rejection {
         Self::new(StatusCode::NOT_FOUND, message)
     }
 
-    pub(super) fn bad(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, message)
-    }
-
     /// The client's certificate was revoked.
     pub(super) fn removed() -> Self {
         Self::new(StatusCode::FORBIDDEN, "this machine was removed from the cluster")
@@ -39,24 +35,9 @@ impl Rejection {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many concurrent transfers; retry in a second")
     }
 
-    /// Converts an error of an upload. Errors in the data are the client's fault.
-    pub(super) fn from_upload_error(error: io::Error) -> Self {
-        use io::ErrorKind::{FileTooLarge, InvalidData, InvalidInput, UnexpectedEof, Unsupported};
-        let status = match error.kind() {
-            FileTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Unsupported => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            InvalidData | InvalidInput | UnexpectedEof => StatusCode::UNPROCESSABLE_ENTITY,
-            _ => return error.into(),
-        };
-        Self::new(status, error.to_string())
-    }
-
     pub(super) fn into_response(self) -> HttpResponse {
         let mut response = text(self.status, format!("{}\n", self.message));
         let headers = response.headers_mut();
-        if self.status == StatusCode::UNAUTHORIZED {
-            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"uploads\", Bearer"));
-        }
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }

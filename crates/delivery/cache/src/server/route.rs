@@ -8,7 +8,6 @@ use tokio::time::timeout;
 
 use super::client_limits::{ClientLimitTable, ClientLimits};
 use super::limits::PERMIT_TIMEOUT;
-use super::metrics::RequestCounts;
 use super::response::{HttpResponse, Rejection, text};
 use super::{Body, Cache, Limits};
 use crate::blocking_permit::BlockingPermit;
@@ -18,8 +17,6 @@ use crate::store_path::PathHash;
 /// The HTTP request handler.
 pub(super) struct Service {
     pub(super) cache: Arc<Cache>,
-    /// Limits concurrent uploads.
-    pub(super) uploads: Semaphore,
     /// Limits concurrent NAR transfers.
     pub(super) nar_transfers: Arc<Semaphore>,
     /// Limits the threads blocked on clients.
@@ -28,32 +25,18 @@ pub(super) struct Service {
     pub(super) clients: ClientLimitTable,
     /// If more permits of `nar_transfers` than this are free, fewer NARs are being sent than there are CPUs.
     pub(super) read_ahead_threshold: usize,
-    pub(super) counts: RequestCounts,
 }
 
 /// The resource that a request addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target<'a> {
-    /// The landing page.
-    Home,
-    /// The health check.
-    Health,
-    /// The metrics of this server.
-    Metrics,
     /// The cache metadata (`nix-cache-info`).
     CacheInfo,
     /// The narinfo of a path.
     NarInfo(PathHash),
-    /// The list of files in a path.
-    Listing(PathHash),
     /// A NAR, and the path that it is requested for.
     Nar(&'a str, Option<PathHash>),
-    /// An auxiliary file, such as a build log or a realisation.
-    Extra(&'a str),
 }
-
-/// The path prefixes of auxiliary files that Nix uploads.
-const EXTRA_FILE_PREFIXES: [&str; 4] = ["log/", "realisations/", "build-trace-v2/", "debuginfo/"];
 
 impl<'a> Target<'a> {
     fn of(path: &'a str, query: Option<&str>) -> Option<Self> {
@@ -62,42 +45,19 @@ impl<'a> Target<'a> {
             let hash = query.and_then(|query| query.split('&').find_map(|one| one.strip_prefix("hash=")));
             return is_file_name(file).then(|| Self::Nar(file, hash.and_then(|hash| hash.parse().ok())));
         }
-        match name {
-            "" => return Some(Self::Home),
-            "healthz" => return Some(Self::Health),
-            "metrics" => return Some(Self::Metrics),
-            "nix-cache-info" => return Some(Self::CacheInfo),
-            _ => {}
+        if name == "nix-cache-info" {
+            return Some(Self::CacheInfo);
         }
-        if let Some(hash) = name.strip_suffix(".narinfo") {
-            return Some(Self::NarInfo(hash.parse().ok()?));
-        }
-        if let Some(hash) = name.strip_suffix(".ls") {
-            return Some(Self::Listing(hash.parse().ok()?));
-        }
-        let rest = EXTRA_FILE_PREFIXES.iter().find_map(|directory| name.strip_prefix(directory))?;
-        let parts: Vec<&str> = rest.split('/').collect();
-        // The names of realisations contain `!`, `:` or `^`.
-        let fits = |part: &&str| is_file_name(&part.replace(['!', ':', '^'], "-"));
-        (parts.len() <= 2 && parts.iter().all(fits)).then_some(Self::Extra(name))
+        Some(Self::NarInfo(name.strip_suffix(".narinfo")?.parse().ok()?))
     }
 }
 
 impl Service {
     pub(super) fn new(cache: Arc<Cache>, clients: ClientLimitTable) -> Self {
-        let uploads = Semaphore::new(cache.limits.uploads.max(1));
         let reader_threads = Arc::new(Semaphore::new(cache.limits.reader_threads.max(1)));
         let max = cache.limits.nar_transfers.clamp(1, Semaphore::MAX_PERMITS);
         let read_ahead_threshold = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
-        Self {
-            cache,
-            uploads,
-            nar_transfers: Arc::new(Semaphore::new(max)),
-            reader_threads,
-            clients,
-            read_ahead_threshold,
-            counts: RequestCounts::default(),
-        }
+        Self { cache, nar_transfers: Arc::new(Semaphore::new(max)), reader_threads, clients, read_ahead_threshold }
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -118,23 +78,16 @@ impl Service {
 
     /// Handles a request, converting errors to responses.
     pub(super) async fn handle(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
-        let (head, body) = request.into_parts();
+        let (head, _) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
             None => Err(Rejection::not_found("not a Nix binary cache URL")),
-            // This lets a client that retries an interrupted push skip the NARs that it has already uploaded.
-            Some(Target::Nar(name, _))
-                if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) =>
-            {
-                Ok(text(StatusCode::OK, ""))
-            }
             Some(target) if head.method == Method::GET || head.method == Method::HEAD => {
                 self.read(target, &head.headers, client).await
             }
-            Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
-                let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD or PUT\n");
-                response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
+                let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET or HEAD\n");
+                response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
                 Ok(response)
             }
         };
@@ -147,7 +100,6 @@ impl Service {
             }
             rejection.into_response()
         });
-        self.counts.add(&head.method, target.as_ref(), response.status());
         if head.method == Method::HEAD {
             if let Some(length) = hyper::body::Body::size_hint(response.body()).exact() {
                 response.headers_mut().insert(CONTENT_LENGTH, length.into());
@@ -167,8 +119,8 @@ mod tests {
     proptest! {
         /// No request path escapes its directory.
         #[test]
-        fn no_path_leads_out_of_its_directory(path in "/(nar/|log/|realisations/|debuginfo/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
-            if let Some(Target::Nar(name, _) | Target::Extra(name)) = Target::of(&path, None) {
+        fn no_path_leads_out_of_its_directory(path in "/(nar/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
+            if let Some(Target::Nar(name, _)) = Target::of(&path, None) {
                 let parts: Vec<&str> = name.split('/').collect();
                 prop_assert!(parts.iter().all(|part| !part.is_empty() && !part.starts_with('.')), "{name}");
             }
@@ -182,12 +134,9 @@ mod tests {
         let hash: PathHash = HASH.parse().unwrap();
         assert_eq!(Target::of("/nix-cache-info", None), Some(Target::CacheInfo));
         assert_eq!(Target::of(&format!("/{HASH}.narinfo"), None), Some(Target::NarInfo(hash)));
-        assert_eq!(Target::of(&format!("/{HASH}.ls"), None), Some(Target::Listing(hash)));
         assert_eq!(Target::of("/nar/x.nar.zst", None), Some(Target::Nar("x.nar.zst", None)));
         let query = format!("a=b&hash={HASH}");
         assert_eq!(Target::of("/nar/x.nar", Some(&query)), Some(Target::Nar("x.nar", Some(hash))));
-        let realisation = "realisations/sha256:ba7816bf!out.doi";
-        assert_eq!(Target::of(&format!("/{realisation}"), None), Some(Target::Extra(realisation)));
     }
 
     #[test]
@@ -199,9 +148,6 @@ mod tests {
             "/nar/../x",
             "/nar/.hidden",
             "/nar/",
-            "/log/../../x",
-            "/log/.lock",
-            "/log/a/b/c",
             "/.lock",
             "/.incoming/x",
             "/x.narinfo",

@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,13 +19,11 @@ use tokio::sync::mpsc;
 use self::index::Index;
 pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
-use crate::compression::Compression;
-use crate::directory::{FileStamp, NarInfoResponse};
+use crate::directory::FileStamp;
 use crate::hash::{Hash, Hasher};
 use crate::nar::{Sink, pack};
 use crate::narinfo::NarInfo;
-use crate::store_path::{PathHash, StoreDir, StorePath};
-use crate::verifier::NarVerifier;
+use crate::store_path::{PathHash, StoreDir};
 
 /// The number of paths whose narinfos are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;
@@ -52,8 +50,6 @@ pub struct NixStore {
 pub(crate) struct StoreEntry {
     pub(crate) info: Arc<NarInfo>,
     stamp: FileStamp,
-    /// The response body, rendered on first request.
-    pub(crate) response: OnceLock<NarInfoResponse>,
     /// True if the NAR's hash was verified since the path was found.
     verified: AtomicBool,
 }
@@ -64,31 +60,15 @@ impl NixStore {
         Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), narinfo_cache: Mutex::default() }
     }
 
-    /// Returns the logical store directory.
-    pub fn dir(&self) -> &StoreDir {
-        &self.dir
-    }
-
     /// Clears the in-memory caches.
     pub(crate) fn forget(&self) {
         *self.index.lock() = Index::default();
         *self.narinfo_cache.lock() = HashMap::new();
     }
 
-    /// Returns the closure of `paths`, omitting paths that are not in the store.
-    pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
-        self.nix.path_info(&self.dir, paths, true).await
-    }
-
     /// Returns the physical location of a store path.
     pub(crate) fn real_path(&self, info: &NarInfo) -> PathBuf {
         self.real.join(info.path.as_str())
-    }
-
-    /// True if there is a file or directory with this hash. It may be incomplete.
-    pub(crate) fn may_have(&self, hash: PathHash) -> bool {
-        let found = self.index.lock().find(&self.real, hash);
-        found.is_ok_and(|found| found.is_some())
     }
 
     /// Returns the metadata of a path, or `None` if the store does not have the complete path.
@@ -110,12 +90,7 @@ impl NixStore {
         let Some(mut info) = self.nix.info(&self.dir, path).await? else { return Ok(None) };
         info.url = format!("nar/{}.nar?hash={hash}", info.nar_hash.base32());
         let Some(stamp) = self.stamp(&info) else { return Ok(None) };
-        let found = Arc::new(StoreEntry {
-            info: Arc::new(info),
-            stamp,
-            response: OnceLock::new(),
-            verified: AtomicBool::new(false),
-        });
+        let found = Arc::new(StoreEntry { info: Arc::new(info), stamp, verified: AtomicBool::new(false) });
         let mut narinfo_cache = self.narinfo_cache.lock();
         if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
             narinfo_cache.clear();
@@ -163,21 +138,6 @@ impl NixStore {
         });
         receiver
     }
-
-    /// Returns the list of a path's files in the format of `HASH.ls`.
-    pub(crate) fn listing(&self, info: &NarInfo) -> io::Result<Vec<u8>> {
-        struct VerifyingSink(NarVerifier);
-        impl Sink for VerifyingSink {
-            fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-                self.0.update(bytes)
-            }
-        }
-        let out = Shared::default();
-        let mut checking = VerifyingSink(NarVerifier::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
-        pack(&self.real_path(info), &mut checking)?;
-        checking.0.finish()?;
-        Ok(std::mem::take(&mut out.0.lock()))
-    }
 }
 
 /// A part of a NAR that is ready to be sent.
@@ -187,19 +147,6 @@ pub(crate) enum Part {
     Bytes(Bytes),
     /// A range of a file.
     File(File, Range<u64>),
-}
-
-#[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Shared {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 impl StoreEntry {

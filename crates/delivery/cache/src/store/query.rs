@@ -105,7 +105,7 @@ impl Nix {
                 return response.await.unwrap_or(Err(QueryError::TimedOut));
             }
             let paths: Vec<StorePath> = batch.iter().map(|(path, _)| path.clone()).collect();
-            let mut found = self.path_info(dir, &paths, false).await;
+            let mut found = self.path_info(dir, &paths).await;
             drop(permit);
             for (path, reply) in batch {
                 let details = match &mut found {
@@ -122,18 +122,10 @@ impl Nix {
         self.waiting.lock()
     }
 
-    /// Returns the metadata of these paths, or of their closure if `closure` is set. Invalid paths are omitted.
-    pub(super) async fn path_info(
-        &self,
-        dir: &StoreDir,
-        paths: &[StorePath],
-        closure: bool,
-    ) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
+    /// Returns the metadata of these paths. Invalid paths are omitted.
+    async fn path_info(&self, dir: &StoreDir, paths: &[StorePath]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
         let mut command = Command::new(&self.program);
         command.args(["--extra-experimental-features", "nix-command", "path-info", "--json", "--offline"]);
-        if closure {
-            command.arg("--recursive");
-        }
         if let Some(store) = &self.store {
             command.args(["--store", store]);
         }

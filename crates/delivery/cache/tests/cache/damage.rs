@@ -56,7 +56,6 @@ async fn range_and_head_requests_follow_http_semantics() {
     let head = client().head(&url).send().await.unwrap();
     assert_eq!((head.status().as_u16(), head.headers()["content-length"].to_str().unwrap()), (200, &*size.to_string()));
     assert_eq!(head.headers()["accept-ranges"], "bytes");
-    let etag = head.headers()["etag"].clone();
     for (range, from, to) in [("bytes=0-9", 0, 10), ("bytes=500000-", 500_000, size), ("bytes=-7", size - 7, size)] {
         let response = client().get(&url).header("range", range).send().await.unwrap();
         assert_eq!(response.status(), 206);
@@ -68,13 +67,7 @@ async fn range_and_head_requests_follow_http_semantics() {
         (beyond.status().as_u16(), &beyond.headers()["content-range"]),
         (416, &format!("bytes */{size}").parse().unwrap())
     );
-    let known = client().get(&url).header("if-none-match", etag).send().await.unwrap();
-    assert_eq!(known.status(), 304);
-    let narinfo = serving.get(&path.narinfo_name()).await;
-    let known = client().get(format!("{}/{}", serving.url, path.narinfo_name()));
-    let known = known.header("if-none-match", narinfo.headers()["etag"].clone()).send().await.unwrap();
-    assert_eq!(known.status(), 304);
-    assert_eq!(client().delete(&url).send().await.unwrap().status(), 405);
+    assert_eq!(client().put(&url).send().await.unwrap().status(), 405);
     for strange in ["nar/../nix-cache-info", "..%2fnix-cache-info", ".lock", "x.narinfo", "nar/"] {
         assert_eq!(
             serving.status(strange).await,

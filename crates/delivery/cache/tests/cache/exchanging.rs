@@ -38,10 +38,10 @@ fn fetcher(
     upstreams: &[&str],
     trusted: &[PublicKey],
 ) -> Arc<Fetcher> {
-    let peers = Peers::fixed(name, peers.iter().map(|url| Source::peer(*url, http(), closure())));
+    let peers = Peers::new(name, peers.iter().map(|url| Source::peer(*url, http(), closure())));
     let upstreams = upstreams.iter().map(|url| Source::new(*url, http())).collect();
-    let options = FetchOptions { unpack: true, max_concurrent: 4, ..FetchOptions::default() };
-    Fetcher::with_options(options, directory, Some(peers), upstreams, trusted.to_vec())
+    let options = FetchOptions { max_concurrent: 4, ..FetchOptions::default() };
+    Fetcher::new(options, directory, Some(peers), upstreams, trusted.to_vec())
 }
 
 /// The fetcher of the closure, once the node fetches it.

@@ -2,16 +2,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use icefield_cache::{
-    Compression, Directory, FetchError, FetchOptions, Fetcher, Peer, Peers, PublicKey, Source, StoreDir,
-};
+use icefield_cache::{Compression, Directory, FetchError, FetchOptions, Fetcher, PublicKey, Source, StoreDir};
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::exchanging::fake_peer;
-use crate::serving::{SamplePath, TestServer, client, directory, fetching, key, noise};
+use crate::serving::{SamplePath, TestServer, directory, fetching, key, noise};
 
 fn source(url: &str) -> Source {
     Source::new(url, Http::new(HttpOptions::default(), None))
@@ -20,7 +18,7 @@ fn source(url: &str) -> Source {
 fn fetcher(temp_dir: &Path, upstreams: &[&str], trusted: &[PublicKey]) -> (Arc<Directory>, Arc<Fetcher>) {
     let directory = directory(temp_dir, &StoreDir::default());
     let upstreams = upstreams.iter().map(|url| source(url)).collect();
-    (Arc::clone(&directory), Fetcher::new(directory, None, upstreams, trusted.to_vec()))
+    (Arc::clone(&directory), Fetcher::new(FetchOptions::default(), directory, None, upstreams, trusted.to_vec()))
 }
 
 /// Starts a proxy between a cache and its clients. It counts the bytes that the cache sends, and once cuts the
@@ -73,13 +71,13 @@ async fn upstream_paths_are_proxied_and_cached() {
     let (directory, fetcher) = fetcher(temp_dir.path(), &[&origin.url], &trusted);
     let serving = TestServer::start(fetching(Arc::clone(&directory), fetcher)).await;
     let info = serving.narinfo(path.hash()).await.unwrap();
-    assert_eq!(info.url, format!("{}?hash={}", path.info.url, path.hash()));
+    assert_eq!(info.url, format!("nar/{}.nar?hash={}", path.info.nar_hash.base32(), path.hash()));
     assert!(info.is_signed_by(&trusted));
-    assert_eq!(serving.body(&info.url).await.unwrap(), path.file);
+    assert_eq!(serving.body(&info.url).await.unwrap(), path.nar);
     drop(origin);
-    assert_eq!(serving.narinfo(path.hash()).await.unwrap(), path.info);
-    assert_eq!(serving.body(&path.info.url).await.unwrap(), path.file);
-    assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
+    let kept = serving.narinfo(path.hash()).await.unwrap();
+    assert!(kept.is_signed_by(&trusted));
+    assert_eq!(serving.body(&kept.url).await.unwrap(), path.nar);
     let missing = SamplePath::new(2, b"", &[]);
     assert_eq!(serving.status(&missing.narinfo_name()).await, 502, "nobody can say whether it is there");
 }
@@ -101,7 +99,7 @@ async fn concurrent_requests_are_coalesced() {
             let path = path.clone();
             tokio::spawn(async move {
                 let info = serving.narinfo(path.hash()).await.unwrap();
-                assert!(serving.body(&info.url).await.unwrap() == path.file);
+                assert!(serving.body(&info.url).await.unwrap() == path.nar);
             })
         })
         .collect();
@@ -137,11 +135,10 @@ async fn forged_or_truncated_download_fails_over() {
     for sources in [vec![&bad.url, &good.url], vec![&forged.url, &good.url], vec![&cut], vec![&bad.url, &cut]] {
         let temp_dir = tempdir().unwrap();
         let urls: Vec<&str> = sources.iter().map(|url| url.as_str()).collect();
-        let (directory, fetcher) = fetcher(temp_dir.path(), &urls, &trusted);
+        let (_, fetcher) = fetcher(temp_dir.path(), &urls, &trusted);
         let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
         assert_eq!(info.nar_hash, path.info.nar_hash, "{urls:?}");
-        assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
-        assert_eq!(std::fs::read(temp_dir.path().join(&info.url)).unwrap(), path.file);
+        assert_eq!(std::fs::read(temp_dir.path().join(&info.url)).unwrap(), path.nar);
     }
     for sources in [vec![&bad.url], vec![&forged.url]] {
         let temp_dir = tempdir().unwrap();
@@ -149,8 +146,8 @@ async fn forged_or_truncated_download_fails_over() {
         let (directory, fetcher) = fetcher(temp_dir.path(), &urls, &trusted);
         fetcher.fetch(path.hash()).await.unwrap_err();
         let serving = TestServer::start(fetching(directory, fetcher)).await;
-        let url = format!("{}?hash={}", path.info.url, path.hash());
-        let whole = serving.body(&url).await.is_ok_and(|body| body.len() == path.file.len());
+        let url = format!("nar/{}.nar?hash={}", path.info.nar_hash.base32(), path.hash());
+        let whole = serving.body(&url).await.is_ok_and(|body| body.len() == path.nar.len());
         assert!(!whole, "{urls:?}");
         assert!(!temp_dir.path().join(path.narinfo_name()).exists());
     }
@@ -162,30 +159,27 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);
     let mut larger = path.info.clone();
     larger.nar_size = 1 << 40;
-    for unpack in [false, true] {
-        let asked = Arc::new(AtomicU64::new(0));
-        let sent = Arc::new(AtomicU64::new(0));
-        let message = path.info.to_string();
-        let then = larger.to_string();
-        let counted = Arc::clone(&sent);
-        let liar = fake_peer(move |line| {
-            if !line.contains(".narinfo") {
-                counted.fetch_add(1, Ordering::SeqCst);
-                return Some(vec![0; 1 << 20]);
-            }
-            let first = asked.fetch_add(1, Ordering::SeqCst) == 0;
-            Some(if first { message.clone() } else { then.clone() }.into_bytes())
-        });
-        let temp_dir = tempdir().unwrap();
-        let upstreams = vec![source(&liar.await)];
-        let options = FetchOptions { unpack, ..FetchOptions::default() };
-        let directory = directory(temp_dir.path(), &StoreDir::default());
-        Fetcher::with_options(options, directory, None, upstreams, trusted.clone())
-            .fetch(path.hash())
-            .await
-            .unwrap_err();
-        assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
-    }
+    let asked = Arc::new(AtomicU64::new(0));
+    let sent = Arc::new(AtomicU64::new(0));
+    let message = path.info.to_string();
+    let then = larger.to_string();
+    let counted = Arc::clone(&sent);
+    let liar = fake_peer(move |line| {
+        if !line.contains(".narinfo") {
+            counted.fetch_add(1, Ordering::SeqCst);
+            return Some(vec![0; 1 << 20]);
+        }
+        let first = asked.fetch_add(1, Ordering::SeqCst) == 0;
+        Some(if first { message.clone() } else { then.clone() }.into_bytes())
+    });
+    let temp_dir = tempdir().unwrap();
+    let upstreams = vec![source(&liar.await)];
+    let directory = directory(temp_dir.path(), &StoreDir::default());
+    Fetcher::new(FetchOptions::default(), directory, None, upstreams, trusted.clone())
+        .fetch(path.hash())
+        .await
+        .unwrap_err();
+    assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
 }
 
 #[tokio::test]
@@ -199,20 +193,17 @@ async fn source_with_unsupported_compression_is_skipped() {
     let good_dir = tempdir().unwrap();
     let good = TestServer::directory(good_dir.path(), &StoreDir::default()).await;
     path.write(good_dir.path());
-    for unpack in [false, true] {
-        let temp_dir = tempdir().unwrap();
-        let get = async |urls: &[&str]| {
-            let upstreams = urls.iter().map(|url| source(url)).collect();
-            let options = FetchOptions { unpack, ..FetchOptions::default() };
-            let directory = directory(temp_dir.path(), &StoreDir::default());
-            let fetcher = Fetcher::with_options(options, directory, None, upstreams, trusted.clone());
-            let info = fetcher.fetch(path.hash()).await.unwrap();
-            assert!(fetcher.source_errors().is_empty(), "that is no fault");
-            info
-        };
-        assert!(get(&[&strange]).await.is_none());
-        assert_eq!(get(&[&strange, &good.url]).await.unwrap().nar_hash, path.info.nar_hash);
-    }
+    let temp_dir = tempdir().unwrap();
+    let get = async |urls: &[&str]| {
+        let upstreams = urls.iter().map(|url| source(url)).collect();
+        let directory = directory(temp_dir.path(), &StoreDir::default());
+        let fetcher = Fetcher::new(FetchOptions::default(), directory, None, upstreams, trusted.clone());
+        let info = fetcher.fetch(path.hash()).await.unwrap();
+        assert!(fetcher.source_errors().is_empty(), "that is no fault");
+        info
+    };
+    assert!(get(&[&strange]).await.is_none());
+    assert_eq!(get(&[&strange, &good.url]).await.unwrap().nar_hash, path.info.nar_hash);
 }
 
 #[tokio::test]
@@ -223,7 +214,7 @@ async fn local_write_error_is_not_blamed_on_the_source() {
     let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
     let path = SamplePath::new(1, &noise(1, 1000), &[]).signed(&secret);
     path.write(origin_dir.path());
-    let (directory, fetcher) = fetcher(temp_dir.path(), &[&origin.url], &trusted);
+    let (_, fetcher) = fetcher(temp_dir.path(), &[&origin.url], &trusted);
     let nars = temp_dir.path().join("nar");
     std::fs::remove_dir(&nars).unwrap();
     std::fs::write(&nars, "in its way").unwrap();
@@ -232,57 +223,6 @@ async fn local_write_error_is_not_blamed_on_the_source() {
     assert!(fetcher.source_errors().is_empty());
     std::fs::remove_file(&nars).unwrap();
     std::fs::create_dir(&nars).unwrap();
-    assert!(fetcher.fetch(path.hash()).await.unwrap().is_some());
-    assert!(directory.verify(&trusted, false).unwrap().bad.is_empty());
-}
-
-#[tokio::test]
-async fn nodes_fetch_from_peers() {
-    const NODES: usize = 16;
-    let (secret, trusted) = key();
-    let origin_dir = tempdir().unwrap();
-    let origin = TestServer::directory(origin_dir.path(), &StoreDir::default()).await;
-    let paths: Vec<SamplePath> =
-        (1..=4).map(|n| SamplePath::new(n, &noise(n.into(), 500_000), &[]).signed(&secret)).collect();
-    for path in &paths {
-        path.write(origin_dir.path());
-    }
-    let (url, sent) = between(&origin.url, None).await;
-    // Each node needs the addresses of all others before any of them serves.
-    let listeners: Vec<std::net::SocketAddr> = (0..NODES).map(|_| icefield_lab::reserve_port().unwrap()).collect();
-    let mut nodes = Vec::new();
-    for (number, address) in listeners.iter().enumerate() {
-        let temp_dir = tempdir().unwrap();
-        let peers = listeners.iter().enumerate().map(|(n, address)| Peer {
-            name: format!("n{n}"),
-            zone: format!("z{}", n % 2),
-            url: format!("http://{address}"),
-        });
-        let peers = Peers::new(format!("n{number}"), format!("z{}", number % 2), peers, |_| {
-            Http::new(HttpOptions::default(), None)
-        });
-        let directory = directory(temp_dir.path(), &StoreDir::default());
-        let fetcher = Fetcher::new(Arc::clone(&directory), Some(peers), vec![source(&url)], trusted.clone());
-        // Two nodes are missing. The nodes below them in the tree must ask the next one above.
-        if number >= 2 {
-            let server =
-                icefield_cache::Server::bind(*address, fetching(directory, Arc::clone(&fetcher))).await.unwrap();
-            tokio::spawn(server.run_until(icefield_cache::Security::Plain, std::future::pending()));
-        }
-        nodes.push((temp_dir, fetcher));
-    }
-    let fetches = nodes[2..].iter().map(|(temp_dir, fetcher)| {
-        let paths = &paths;
-        async move {
-            for path in paths {
-                let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
-                assert!(std::fs::read(temp_dir.path().join(&info.url)).unwrap() == path.file);
-            }
-        }
-    });
-    futures_util::future::join_all(fetches).await;
-    let whole: u64 = paths.iter().map(|path| path.file.len() as u64).sum();
-    let sent = sent.load(Ordering::SeqCst);
-    assert!(sent <= whole * 4, "{sent} of {whole}");
-    assert_eq!(client().get(&url).send().await.unwrap().status(), 200);
+    let info = fetcher.fetch(path.hash()).await.unwrap().unwrap();
+    assert_eq!(std::fs::read(temp_dir.path().join(&info.url)).unwrap(), path.nar);
 }

@@ -3,7 +3,7 @@ use icefield_cache::{Security, StoreDir, certificate_config, public_config};
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, TOKEN, TestServer, cache, certificates, directory, noise};
+use crate::serving::{SamplePath, TestServer, cache, certificates, directory, noise};
 
 #[tokio::test]
 async fn http2_multiplexes_concurrent_requests() {
@@ -14,20 +14,9 @@ async fn http2_multiplexes_concurrent_requests() {
     let client = Http::new(HttpOptions::default(), Some(public_config(&ca).unwrap())).client();
     let url = |name: &str| format!("{}/{name}", serving.url);
 
-    // Concurrent uploads, whose bodies are larger than the flow-control window.
     let paths: Vec<SamplePath> =
         (1..=8).map(|number| SamplePath::new(number, &noise(number.into(), 2 << 20), &[])).collect();
-    let put = async |name: String, body: Vec<u8>, token: &str| {
-        let response = client.put(url(&name)).bearer_auth(token).body(body).send().await.unwrap();
-        assert_eq!(response.version(), reqwest::Version::HTTP_2);
-        (response.status().as_u16(), response.text().await.unwrap())
-    };
-    let untrusted = put(paths[0].info.url.clone(), paths[0].file.clone(), "somebody").await;
-    assert_eq!(untrusted.0, 401, "{}", untrusted.1);
-    let uploads = paths.iter().map(|path| put(path.info.url.clone(), path.file.clone(), TOKEN));
-    assert!(join_all(uploads).await.iter().all(|(status, _)| *status == 200));
-    let infos = paths.iter().map(|path| put(path.narinfo_name(), path.info.to_string().into(), TOKEN));
-    assert!(join_all(infos).await.iter().all(|(status, _)| *status == 200));
+    paths.iter().for_each(|path| path.write(temp_dir.path()));
 
     // Concurrent downloads, one of which is corrupt. Only that one breaks off; the connection stays open.
     let corrupt = temp_dir.path().join(&paths[3].info.url);

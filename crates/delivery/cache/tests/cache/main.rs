@@ -9,4 +9,3 @@ mod nix;
 mod serving;
 mod slow;
 mod system;
-mod upload;

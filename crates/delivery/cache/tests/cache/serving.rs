@@ -2,13 +2,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cache::{
-    Cache, CacheInfo, Directory, Fetcher, Hash, Limits, NarInfo, PathHash, PublicKey, SecretKey, Security, Server,
-    StoreDir, StorePath, Tokens,
+    Cache, CacheInfo, Directory, Fetcher, Hash, NarInfo, PathHash, PublicKey, SecretKey, Security, Server, StoreDir,
+    StorePath,
 };
 use icefield_client::{Http, HttpOptions};
-
-/// The token that allows uploads.
-pub(crate) const TOKEN: &str = "let-me-in";
 
 /// An in-process cache server that shuts down on drop.
 pub(crate) struct TestServer {
@@ -32,7 +29,7 @@ impl TestServer {
         Self { url, _ending: ending }
     }
 
-    /// Serves a directory, with [`TOKEN`] for uploads.
+    /// Serves a directory.
     pub(crate) async fn directory(path: &Path, store: &StoreDir) -> Self {
         Self::start(cache(Some(directory(path, store)))).await
     }
@@ -55,22 +52,6 @@ impl TestServer {
         let text = self.body(&format!("{hash}.narinfo")).await.ok()?;
         Some(String::from_utf8(text).unwrap().parse().unwrap())
     }
-
-    /// Uploads something, and returns the status and the text of the response.
-    pub(crate) async fn put(&self, name: &str, body: impl Into<reqwest::Body>) -> (u16, String) {
-        let request = client().put(format!("{}/{name}", self.url)).bearer_auth(TOKEN).body(body);
-        let response = request.send().await.unwrap();
-        (response.status().as_u16(), response.text().await.unwrap())
-    }
-
-    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is rejected.
-    pub(crate) async fn put_path(&self, path: &SamplePath) -> (u16, String) {
-        let (status, message) = self.put(&path.info.url, path.file.clone()).await;
-        if status != 200 {
-            return (status, message);
-        }
-        self.put(&path.narinfo_name(), path.info.to_string()).await
-    }
 }
 
 pub(crate) fn client() -> reqwest::Client {
@@ -83,17 +64,7 @@ pub(crate) fn directory(path: &Path, store: &StoreDir) -> Arc<Directory> {
 
 pub(crate) fn cache(directory: Option<Arc<Directory>>) -> Cache {
     let info = directory.as_ref().map_or_else(CacheInfo::default, |directory| directory.info().clone());
-    Cache {
-        info,
-        directory,
-        store: None,
-        fetcher: None,
-        closures: None,
-        keys: Vec::new(),
-        trusted: Vec::new(),
-        tokens: Tokens::read(TOKEN),
-        limits: Limits::default(),
-    }
+    Cache { info, directory, ..Cache::default() }
 }
 
 /// Returns a cache that fetches missing paths with `fetcher`.
@@ -105,6 +76,8 @@ pub(crate) fn fetching(directory: Arc<Directory>, fetcher: Arc<Fetcher>) -> Cach
 #[derive(Clone)]
 pub(crate) struct SamplePath {
     pub(crate) info: NarInfo,
+    pub(crate) nar: Vec<u8>,
+    /// The NAR, compressed.
     pub(crate) file: Vec<u8>,
 }
 
@@ -136,7 +109,7 @@ impl SamplePath {
             signatures: Vec::new(),
             ca: None,
         };
-        Self { info, file }
+        Self { info, nar, file }
     }
 
     /// Returns the same path with a signature.

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 /// Appends an escaped command-line argument.
-pub fn argument(out: &mut String, text: &str) {
+pub(crate) fn argument(out: &mut String, text: &str) {
     if is_plain(text) { out.push_str(text) } else { quoted(out, text, true) }
 }
 
@@ -19,7 +19,7 @@ pub(super) fn arguments(out: &mut String, words: &[String]) {
 }
 
 /// Appends an assignment for `Environment=`.
-pub fn assignment(out: &mut String, name: &str, value: &str) {
+pub(crate) fn assignment(out: &mut String, name: &str, value: &str) {
     if value.is_empty() || is_plain(value) {
         let _ = write!(out, "{name}={value}");
     } else {
@@ -34,7 +34,7 @@ pub(super) fn unquoted(text: &str) -> String {
 
 /// True if a unit can start the program at `path` without quoting. The first word of a command line cannot be quoted,
 /// and a `$` cannot be escaped in it: systemd would unescape only `argv[0]`, but not the path that it starts.
-pub fn is_plain_path(path: &str) -> bool {
+pub(crate) fn is_plain_path(path: &str) -> bool {
     path.starts_with('/') && is_plain(path)
 }
 

@@ -115,7 +115,6 @@ impl Pipeline<'_> {
     ) -> Result<UrlReport, ClientError> {
         let RouteList { routes, gateway_nodes, .. } = self.wait_for_certificates(stack).await?;
         let checks = routes.iter().take(MAX_CHECKED_ROUTES).map(async |route| {
-            // The nodes of an Envoy are unknown.
             let placed = route.gateway.as_ref().and_then(|gateway| gateway_nodes.get(gateway))?;
             let url = Url::parse(route.url.as_ref()?).ok().filter(|url| url.domain().is_some())?;
             // A page with status 503 may announce maintenance.

@@ -70,13 +70,6 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_PROBLEMS }>"
     )]
     pub problems: Vec<crate::NodeProblem>,
-    /// Recent drift of the replicas' units from the generation, which the agent has corrected.
-    #[serde(
-        default,
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
-    )]
-    pub drift: Vec<Line>,
     /// The report about the node's NixOS system; absent if the agent activates none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemReport>,
@@ -200,7 +193,6 @@ impl Heartbeat {
             preparing: Vec::new(),
             endpoints: BTreeMap::new(),
             problems: Vec::new(),
-            drift: Vec::new(),
             system: None,
             disk: None,
             foreign_ports: Vec::new(),

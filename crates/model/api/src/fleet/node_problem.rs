@@ -24,8 +24,6 @@ pub enum NodeProblemKind {
     ConfigRejected,
     /// The cgroups for CPU or memory limits are unavailable.
     LimitsUnenforced,
-    /// Replicas are to run as systemd units, but systemd cannot be used.
-    SystemdUnavailable,
     /// The users of replicas cannot reach the agent's directory.
     DirectoryInaccessible,
     /// The node has a NixOS system, but its agent may not activate any.
@@ -59,11 +57,9 @@ impl NodeProblemKind {
         match self {
             Self::ConfigRejected => (ConditionKind::ConfigRejected, Severity::Page),
             Self::LimitsUnenforced => (ConditionKind::LimitsUnenforced, Severity::Ticket),
-            Self::SystemdUnavailable
-            | Self::DirectoryInaccessible
-            | Self::ActivationDisabled
-            | Self::ForeignUrl
-            | Self::ResolverUnconfigured => (ConditionKind::NodeMisconfigured, Severity::Ticket),
+            Self::DirectoryInaccessible | Self::ActivationDisabled | Self::ForeignUrl | Self::ResolverUnconfigured => {
+                (ConditionKind::NodeMisconfigured, Severity::Ticket)
+            }
             Self::DiskFailing => (ConditionKind::DiskFailing, Severity::Page),
             Self::MeshFailing => (ConditionKind::MeshFailing, Severity::Page),
             Self::FirewallFailed => (ConditionKind::FirewallFailed, Severity::Page),

@@ -16,7 +16,7 @@ pub struct RouteList {
     /// The domain under which the shared gateway gives each application a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain: Option<String>,
-    /// The nodes of the gateways that serve these routes. A gateway that Envoy serves has no entry.
+    /// The nodes of the gateways that serve these routes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub gateway_nodes: BTreeMap<ServiceName, Vec<Name>>,
 }

@@ -69,12 +69,6 @@ pub(crate) static GATEWAY: Function = Function {
             ),
             optional("send_timeout", "\"1h\"", "\"10m\"", "The time for which a client may stop reading a response."),
             optional("access_log", "False", "True", "True to write an access log, shown by `icefield logs`."),
-            optional(
-                "proxy",
-                "\"envoy\"",
-                "\"icefield\"",
-                "\"envoy\" if your own Envoy serves the routes, by `icefield cluster xds`. Then no node runs the gateway.",
-            ),
             optional("cpu", "1", "\"100m\"", "The CPU time that is reserved on each node."),
             optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),
             rule::TOLERATE,
@@ -95,7 +89,7 @@ pub(crate) static GATEWAY: Function = Function {
         let public = ports.keys().cloned().collect();
         let unit = Unit { ports, public, health, drain, ..Unit::new(Run::Gateway {}, cpu, memory) };
         let service = Service {
-            daemon: call.field_or("proxy", true, |arg| arg.choice(&[("icefield", true), ("envoy", false)])),
+            daemon: true,
             namespace: steering::namespace(call),
             priority: steering::priority(call),
             rules: Rules {

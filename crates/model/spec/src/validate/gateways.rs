@@ -17,6 +17,9 @@ impl Check<'_> {
             self.report(format!("{path}.run"), "gateways must have routes, and other services must not");
         }
         let Some(gateway) = service.gateway.as_deref() else { return };
+        if !service.daemon {
+            self.report(format!("{path}.daemon"), "a gateway must be a daemon");
+        }
         let count = gateway.routes.len() + gateway.streams.len();
         if count == 0 && gateway.domain.is_none() {
             self.report(format!("{path}.routes"), "the gateway has neither routes nor a domain").help =

@@ -1,11 +1,10 @@
-//! Updates the config files and systemd units of running replicas.
+//! Updates the config files of running replicas.
 
 use std::fmt::Display;
 
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::launch::LaunchSpec;
-use icefield_runtime::log::copy_truncate;
 use icefield_spec::Reload;
 
 use super::renderer::RenderPurpose;
@@ -115,23 +114,6 @@ impl AgentLoop {
                     Err(error) => self.report_file_error(&id, &error),
                 }
             }
-        }
-    }
-
-    /// Periodically corrects drift in systemd units, and rotates their logs, which systemd lets grow without limit.
-    pub(super) fn check_units(&mut self) {
-        let now = self.now();
-        let any = self.runs.iter().any(|(_, run)| run.spec.units.is_some());
-        if !self.drift.is_due(any, now) {
-            return;
-        }
-        for (id, run) in self.runs.iter() {
-            let Some(units) = &run.spec.units else { continue };
-            if run.process.is_some() {
-                self.drift.restore(id, units, now);
-            }
-            // A unit writes to its log while it is still starting, too.
-            copy_truncate(&run.dirs.log(), run.spec.log);
         }
     }
 }

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{cgroups_with_descendants, cgroups_without_group_oom, groups_of, last_oom_victim, oom_kills};
+use icefield_cgroup::{cgroups_with_descendants, cgroups_without_group_oom, last_oom_victim, oom_kills};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
 use crate::replica::Run;
 
-/// The polling interval. Polling is only needed where the OOM killer kills single processes: with cgroup v1, and for replicas under
-/// systemd.
+/// The polling interval. Polling is only needed where the OOM killer kills single processes: with cgroup v1.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The schedule of OOM checks.
@@ -58,10 +57,10 @@ impl AgentLoop {
 
 /// Finds the cgroups of a run that was just started or adopted.
 pub(super) fn watch_memory(run: &mut Run) {
-    run.oom_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
-        (Some(_), Some(pid)) => cgroups_without_group_oom(&groups_of(pid)),
-        _ if run.spec.sandbox.is_some() => cgroups_without_group_oom(&cgroups_with_descendants(&run.spec.groups)),
-        _ => cgroups_without_group_oom(&run.spec.groups),
+    let groups = &run.spec.groups;
+    run.oom_kills.groups = match run.spec.sandbox {
+        Some(_) => cgroups_without_group_oom(&cgroups_with_descendants(groups)),
+        None => cgroups_without_group_oom(groups),
     };
 }
 

@@ -71,7 +71,6 @@ use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AckedHeartbeat;
 use crate::shutdown::{Shutdown, is_host_shutting_down};
-use crate::systemd::Drift;
 use crate::volumes::{Copies, VolumeHolds, VolumeStore};
 
 /// The agent's main loop.
@@ -86,8 +85,6 @@ pub(crate) struct AgentLoop {
     requirements: Requirements,
     renderer: Renderer,
     reloads: ReloadSchedule,
-    /// The drift that was found in systemd units.
-    drift: Drift,
     oom_checks: OomChecks,
     foreign_ports: ForeignPorts,
     sizes: resize::ResizeState,
@@ -153,7 +150,6 @@ impl AgentLoop {
             requirements: Requirements::new(&launcher.dirs),
             renderer: Renderer::new(config.templates.clone()),
             reloads: ReloadSchedule::default(),
-            drift: Drift::default(),
             oom_checks: OomChecks::default(),
             foreign_ports: ForeignPorts::default(),
             sizes: resize::ResizeState::default(),
@@ -207,7 +203,6 @@ impl AgentLoop {
                     watch_memory(&mut run);
                     self.runs.wait_for_exit(&run, process, watch, &mut self.tasks);
                 }
-                None if is_starting => self.runs.resume_start(&run, &mut self.tasks),
                 None => self.runs.release(&run).await,
             }
             self.runs.insert(id, run);
@@ -281,7 +276,6 @@ impl AgentLoop {
             self.update_files();
             self.update_sizes();
             self.check_floating_ips();
-            self.check_units();
             self.check_memory();
             self.archived_logs.check(unix_time(), self.now());
             next = self.reconcile();
@@ -371,7 +365,6 @@ impl AgentLoop {
     fn next_housekeeping(&self) -> Option<Moment> {
         let times = [
             self.reloads.next(),
-            self.drift.next(),
             self.oom_checks.next(),
             self.generation.next(),
             self.foreign_ports.next(),
@@ -421,9 +414,6 @@ impl AgentLoop {
         link.send_leaving().await;
         for (_, run) in self.runs.iter() {
             Cgroups::remove(&run.spec.groups);
-            if let Some(units) = &run.spec.units {
-                units.uninstall();
-            }
             if !run.spec.once {
                 // The next agent would mistake this exit for a crash. A job keeps its record, so that it does not run again.
                 delete_or_warn(&run.dirs.process());

@@ -1,6 +1,6 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
-use icefield_api::{Line, NodeProblem, NodeProblemKind, ReplicaReport, ReplicaState};
+use icefield_api::{NodeProblem, NodeProblemKind, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
 
 use super::AgentLoop;
@@ -63,7 +63,6 @@ impl AgentLoop {
             preparing: self.requirements.preparing.iter().chain(self.silent_starts()).cloned().collect(),
             endpoints: self.requirements.endpoints.revisions().clone(),
             problems,
-            drift: self.drift.findings().into_iter().map(Line::from).collect(),
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.recent_oom_kills(self.now()),
@@ -112,7 +111,6 @@ impl AgentLoop {
         let found = [
             (NodeProblemKind::ConfigRejected, self.generation.problem().map(str::to_owned)),
             (NodeProblemKind::LimitsUnenforced, self.launcher.groups.missing().map(str::to_owned)),
-            (NodeProblemKind::SystemdUnavailable, self.launcher.systemd.as_ref().err().map(ToString::to_string)),
             (NodeProblemKind::DirectoryInaccessible, self.launcher.accounts.access_error().map(ToString::to_string)),
             (NodeProblemKind::ActivationDisabled, self.activation_disabled_warning()),
             (NodeProblemKind::MeshFailing, self.mesh_problem()),

@@ -72,7 +72,7 @@ impl AgentLoop {
             if from == to {
                 continue;
             }
-            match resize(run, &self.launcher.groups, from, to) {
+            match resize(run, &self.launcher.groups, to) {
                 Ok(()) => tracing::info!(replica = %id, "resized to {to}"),
                 Err(error) => {
                     tracing::warn!(replica = %id, %error, "cannot resize to {to}; will retry");
@@ -84,12 +84,9 @@ impl AgentLoop {
 }
 
 /// Updates a run's limits, and then its record. If the agent crashes in between, the next one repeats both.
-fn resize(run: &mut Run, groups: &Cgroups, from: Size, to: Size) -> std::io::Result<()> {
-    let mut spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
+fn resize(run: &mut Run, groups: &Cgroups, to: Size) -> std::io::Result<()> {
+    let spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
     groups.resize(&spec.groups, to.cpu, spec.max_cgroup_memory())?;
-    if let Some(units) = &mut spec.units {
-        units.resize(from, to, spec.memory_limit)?;
-    }
     record::write(&run.dirs.run(), &spec, Durability::ThisBoot).map_err(std::io::Error::other)?;
     run.spec = Arc::new(spec);
     Ok(())

@@ -19,6 +19,7 @@ use icefield_spec::{Health, Millis, Name, NixosContainer, Probe};
 use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, HealthCheckEvent, Tasks};
+use crate::AgentConfig;
 use crate::backups::capture::{Activity, VolumeGate};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::files::TemplateRevision;
@@ -27,7 +28,6 @@ use crate::replica::{
     Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
 };
 use crate::volumes::{LeaseTerm, Mounter, VolumeClaim, chown_directories};
-use crate::{AgentConfig, systemd};
 
 /// The current or last run (one start of the process, until its exit) of each replica.
 pub(super) struct Runs {
@@ -165,15 +165,6 @@ impl Runs {
         });
     }
 
-    /// Resumes starting a replica's systemd units after an agent restart.
-    pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
-        let Some(units) = run.spec.units.clone() else { return };
-        let spec = Arc::clone(&run.spec);
-        let dirs = run.dirs.clone();
-        let started = async move { systemd::await_start(&dirs, &spec, &units).await };
-        self.follow(run, started, tasks);
-    }
-
     /// Continues a run whose container or virtual machine was not ready yet when a previous agent exited.
     pub(super) fn resume_sandbox(&self, run: &Run, process: Process, watch: RunWatch, tasks: &mut Tasks) {
         let spec = Arc::clone(&run.spec);
@@ -205,10 +196,6 @@ impl Runs {
         let spec = Arc::new(spec);
         let mut run = Run::new(Arc::clone(&spec), dirs.clone());
         run.start_with(template_revision);
-        let before = self.runs.get(&spec.replica).and_then(|run| run.spec.units.clone());
-        if let (None, Some(before)) = (&spec.units, &before) {
-            before.uninstall();
-        }
         let mounter = self.mounter.clone();
         let shim = self.shim.clone();
         let id = spec.replica.clone();
@@ -229,7 +216,7 @@ impl Runs {
                 .map_err(io::Error::other)
                 .flatten()
                 .map_err(|error| StartError::retryable(format!("cannot empty the replica's private /tmp: {error}")))?;
-            launch(&dirs, &spec, before.as_ref(), &shim).await
+            launch(&dirs, &spec, &shim).await
         };
         self.follow(&run, started, tasks);
         self.insert(id, run);

@@ -254,7 +254,7 @@ impl LogLines {
 
     /// Loads the timestamps for a chunk.
     fn find_times(&mut self, chunk: &Chunk) {
-        // A log that systemd writes is truncated when it is full.
+        // A truncated log starts over.
         if chunk.inode != self.inode || chunk.start < self.end {
             self.times = TimestampReader::find(self.reader.path(), chunk.inode);
         }

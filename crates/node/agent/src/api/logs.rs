@@ -96,7 +96,7 @@ impl LogReader {
                 }
                 continue;
             };
-            // If systemd writes the log, a full file is truncated instead of rotated.
+            // Operators truncate logs to free space.
             if file.metadata()?.len() < file.stream_position()? {
                 file.seek(SeekFrom::Start(0))?;
             }

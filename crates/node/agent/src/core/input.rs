@@ -19,7 +19,7 @@ pub(crate) enum InitialState {
         restarts: u32,
         /// The number of consecutive failures before this process.
         failures: u32,
-        pid: Option<u32>,
+        pid: u32,
         ran_for: Duration,
         was_healthy: bool,
         once: bool,
@@ -37,8 +37,8 @@ pub(crate) enum InitialState {
 /// An event of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// The replica runs. `pid` is its process, if a single one represents it.
-    Started { pid: Option<u32> },
+    /// The replica runs.
+    Started { pid: u32 },
     /// No process could be started. `retry` is true if a later attempt may work.
     NotStarted { message: String, retry: bool },
     /// Its process and all descendants have exited.

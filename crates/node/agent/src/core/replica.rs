@@ -76,11 +76,11 @@ pub(super) enum Phase {
         retry_cancel_at: Option<Moment>,
     },
     Up {
-        pid: Option<u32>,
+        pid: u32,
         checks: Box<Checks>,
     },
     Stopping {
-        pid: Option<u32>,
+        pid: u32,
         /// The time to send SIGKILL.
         kill_at: Moment,
         /// `None` for a regular stop. If the process is stopped because it failed: true if it was healthy before.
@@ -241,7 +241,7 @@ impl Replica {
 
     pub(super) const fn pid(&self) -> Option<u32> {
         match &self.phase {
-            Phase::Up { pid, .. } | Phase::Stopping { pid, .. } => *pid,
+            Phase::Up { pid, .. } | Phase::Stopping { pid, .. } => Some(*pid),
             Phase::Down { .. } | Phase::Starting { .. } => None,
         }
     }

@@ -1,12 +1,11 @@
 use std::io;
 use std::sync::Arc;
 
-use icefield_cache::{CacheInfo, Fetcher, Limits, Security, Server, StoreDir};
+use icefield_cache::{Cache, CacheInfo, Fetcher, Security, Server, StoreDir};
 use icefield_nix::Sources;
 use tokio::task::AbortHandle;
 
 use super::peer_security::direct_url;
-use super::read_only_cache::read_only_cache;
 
 /// A loopback binary cache that serves a closure to `nix`. Dropping it stops the server.
 pub(crate) struct LocalCache {
@@ -22,7 +21,8 @@ impl LocalCache {
     /// Opens a cache with the closure that `fetcher` gets. `sources` are the sources that `nix` uses otherwise.
     pub(super) async fn open(fetcher: Arc<Fetcher>, sources: &Sources) -> io::Result<Self> {
         let info = CacheInfo { priority: PRIORITY, ..fetcher.directory().info().clone() };
-        let cache = read_only_cache(info, Some(Arc::clone(&fetcher)), Limits::default());
+        let directory = Some(Arc::clone(fetcher.directory()));
+        let cache = Cache { info, directory, fetcher: Some(Arc::clone(&fetcher)), ..Cache::default() };
         let server = Server::bind(([127, 0, 0, 1], 0).into(), cache).await?;
         let mut url = format!("http://{}", server.address());
         let dir = &fetcher.directory().info().store_dir;

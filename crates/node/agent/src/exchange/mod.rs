@@ -5,7 +5,6 @@
 mod local_cache;
 pub(crate) mod packages;
 mod peer_security;
-mod read_only_cache;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,7 +29,6 @@ use tokio::time::{Instant, timeout};
 
 pub(crate) use self::local_cache::LocalCache;
 use self::peer_security::PeerSecurity;
-use self::read_only_cache::read_only_cache;
 use crate::Security;
 use crate::servers::Servers;
 
@@ -149,7 +147,7 @@ impl Exchange {
             clear_when_idle: true,
             ..Limits::default()
         };
-        let cache = Cache { store, closures: Some(self.clone()), ..read_only_cache(info, None, limits) };
+        let cache = Cache { info, store, closures: Some(self.clone()), limits, ..Cache::default() };
         let sweep = async move {
             loop {
                 tokio::time::sleep(UNUSED_TTL).await;
@@ -231,14 +229,14 @@ impl Exchange {
             }
         };
         let sources = peers.peers.iter().filter_map(|peer| self.peer_security.peer(peer, hash));
-        let peers = Peers::fixed(self.node.as_str(), sources);
+        let peers = Peers::new(self.node.as_str(), sources);
         let upstreams = if packages || manifest.is_some() {
             self.peer_security.servers(&self.servers.client().servers()).into_iter().map(Source::by_content).collect()
         } else {
             self.peer_security.upstreams(&self.sources)
         };
-        let options = FetchOptions { unpack: true, packages, max_concurrent: MAX_DOWNLOADS, ..FetchOptions::default() };
-        let fetcher = Fetcher::with_options(options, directory, Some(peers), upstreams, self.trusted.clone());
+        let options = FetchOptions { packages, max_concurrent: MAX_DOWNLOADS, ..FetchOptions::default() };
+        let fetcher = Fetcher::new(options, directory, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
         let key = key.inspect_err(|error| tracing::warn!(%path, %error, "cannot use the closure's manifest")).ok()?;

@@ -19,8 +19,8 @@ pub(super) struct LogFile {
     times: TimestampReader,
     pub(super) inode: u64,
     pub(super) size: u64,
-    /// The time of the first output, which identifies the content: no file is filled within a millisecond. The name and, in logs that
-    /// systemd writes, the inode change with rotations.
+    /// The time of the first output, which identifies the content: no file is filled within a millisecond. The name changes with
+    /// rotations, and a new file may get the inode of a deleted one.
     pub(super) first_timestamp: Timestamp,
     changed: SystemTime,
 }
@@ -78,7 +78,7 @@ impl LogFile {
     /// Reads output from `position` on. Returns its length, which is 0 if the file has other content by now.
     pub(super) fn read(&mut self, position: u64, buffer: &mut [u8]) -> usize {
         let length = self.file.read_at(buffer, position).unwrap_or(0);
-        // A full log that systemd writes is copied and truncated.
+        // The log was truncated, for example by an operator.
         if self.times.first().is_some_and(|first| first != self.first_timestamp) {
             return 0;
         }

@@ -14,7 +14,6 @@ use rustix::process::{Pid, Signal};
 use super::supervisor::{kill_orphans, outcome};
 use super::watch::RunWatch;
 use crate::core::InitialState;
-use crate::systemd;
 
 /// The state in which a previous agent left a replica.
 pub(crate) struct Adopted {
@@ -37,11 +36,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// replica run twice: its supervisor is killed first, along with its process.
 pub(crate) async fn adopt(id: &ReplicaId, dirs: &ReplicaDir) -> Adopted {
     let spec = read::<LaunchSpec>(id, &dirs.run());
-    if let Some(spec) = &spec
-        && let Some(units) = &spec.units
-    {
-        return systemd::adopt(dirs, spec, units).await;
-    }
     let started = tokio::time::Instant::now();
     while let Some(shim) = supervisor(id, dirs) {
         let record = read::<ProcessRecord>(id, &dirs.process());

@@ -80,10 +80,6 @@ impl KilledReplica {
     /// Kills the program, its supervisor and everything that belongs to them. Returns true if any of that was running.
     fn kill(&self) -> bool {
         let mut any = false;
-        if let Some(units) = self.spec.as_ref().and_then(|spec| spec.units.as_ref()) {
-            any |= self.process().is_some_and(|process| process.is_alive());
-            units.force_stop();
-        }
         if let Some(process) = self.process() {
             any |= process.is_alive();
             signal_group(&process, Signal::KILL);

@@ -14,14 +14,10 @@ use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
 use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
-use icefield_runtime::launch::{
-    DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
-};
-use icefield_runtime::log::record_time;
+use icefield_runtime::launch::{ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec};
 use icefield_runtime::network::Attachment;
 use icefield_runtime::shim::extend_deadline;
-use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
-use icefield_runtime::time::{Uptime, unix_time};
+use icefield_runtime::time::Uptime;
 use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
@@ -31,7 +27,7 @@ use super::ports::{PortUser, first_port_in_use};
 use crate::LogLimits;
 use crate::core::drain;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
-use crate::secrets::{SecretEnv, SecretStore, secret_variables, write_environment};
+use crate::secrets::{SecretEnv, SecretStore, secret_variables};
 use crate::volumes::VolumeDirectories;
 
 /// The stop signal for the monitor of a container or virtual machine.
@@ -61,8 +57,6 @@ pub(crate) struct Launcher {
     pub(crate) log: LogLimits,
     /// True if secrets may be kept on disk when there is no tmpfs.
     pub(crate) secrets_on_disk: bool,
-    /// Runs replicas as systemd units, if the agent is configured to. An error says why that systemd cannot be used.
-    pub(crate) systemd: Result<Option<Systemd>, SystemdError>,
 }
 
 impl Launcher {
@@ -115,16 +109,6 @@ impl Launcher {
             return Err(StartError { used_port: Some(port), ..error });
         }
         let secret = secret_variables(&self.dirs, id, unit, &values, &variables).map_err(StartError::retryable)?;
-        let units = self.units(&UnitReplica {
-            plan: node_config,
-            id,
-            incarnation: &incarnation,
-            unit,
-            dirs: &dirs,
-            account: account.as_ref(),
-            program: &program,
-            secrets: secret.as_ref().map(|_| self.dirs.replica_secrets_dir(id).join("variables.env")).as_deref(),
-        });
         let (secret, secret_values) = secret.unzip();
         let spec = LaunchSpec {
             run: parameters.run,
@@ -141,10 +125,8 @@ impl Launcher {
             program,
             directories,
             once: unit.once,
-            // systemd manages the cgroups of its units.
-            groups: if units.is_some() { Vec::new() } else { self.create_cgroups(id, unit, sandbox.as_ref()) },
+            groups: self.create_cgroups(id, unit, sandbox.as_ref()),
             sandbox,
-            units,
             mounts: paths.volumes.mounts.clone(),
             shared_volumes: paths.volumes.shared.clone(),
             locks: paths.volumes.locks.clone(),
@@ -203,12 +185,6 @@ impl Launcher {
         Ok(exec_context)
     }
 
-    /// Returns the units that make up a replica, if systemd runs it here.
-    fn units(&self, replica: &UnitReplica<'_>) -> Option<SystemdUnits> {
-        let systemd = self.systemd.as_ref().ok().and_then(Option::as_ref);
-        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.build_spec(replica))
-    }
-
     /// Creates the cgroups of a replica. If that fails, the replica runs without limits.
     fn create_cgroups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
         let overhead = sandbox.map_or(0, |sandbox| sandbox.overhead.get());
@@ -231,13 +207,6 @@ impl Launcher {
         let id = &spec.replica;
         let dirs = self.dirs.replica(id);
         write_spec(&dirs, spec)?;
-        if spec.units.is_some() {
-            // systemd lets the program write there directly, and programs may open /dev/stderr again, so the user needs access.
-            access
-                .ensure_writable(&dirs.log())
-                .map_err(|error| StartError::retryable(format!("cannot create the log file: {error}")))?;
-            record_time(&dirs.log(), unix_time());
-        }
         if spec.secret.is_some() || files::has_secret_files(unit) {
             private::open(&self.dirs, self.secrets_on_disk).map_err(StartError::retryable)?;
         }
@@ -245,14 +214,7 @@ impl Launcher {
         let (Some(secret), Some(values)) = (&spec.secret, secrets) else { return Ok(()) };
         let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.replica_secrets_dir(id));
         directory.map_err(|error| StartError::retryable(format!("cannot store the secret variables: {error}")))?;
-        match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
-            Some(file) => {
-                // Under systemd, the process starts as root and then drops privileges, so the variables are deferred until then.
-                let prefix = if spec.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
-                write_environment(file, prefix, values).map_err(StartError::retryable)
-            }
-            None => record::write(&secret.file, values, Durability::ThisBoot).map_err(StartError::retryable),
-        }
+        record::write(&secret.file, values, Durability::ThisBoot).map_err(StartError::retryable)
     }
 
     /// Collects the current inputs for a replica's files. `started_as` is the replica's name when its process started. The files keep using
@@ -308,9 +270,6 @@ impl Launcher {
     pub(crate) fn remove(&self, id: &ReplicaId, spec: Option<&LaunchSpec>) {
         if let Some(spec) = spec {
             Cgroups::remove(&spec.groups);
-            if let Some(units) = &spec.units {
-                units.uninstall();
-            }
         }
         let dirs = self.dirs.replica(id);
         let private = self.dirs.replica_secrets_dir(id);

@@ -141,10 +141,6 @@ impl Run {
 
     /// Stops the process gracefully, through its supervisor.
     pub(crate) fn terminate(&self) {
-        if let Some(units) = &self.spec.units {
-            units.manager.request_stop(&units.all());
-            return;
-        }
         let request = StopRequest { run: self.spec.run, kill_at: Uptime::now() + self.spec.stop_grace };
         if let Err(error) = record::write(&self.dirs.stop(), &request, Durability::ThisBoot) {
             // The stop request cannot be written, for example on a full disk. The process must still get its grace period.
@@ -167,12 +163,6 @@ impl Run {
 
     /// Kills the program. From the second call on, it also kills the supervisor and everything in the run's cgroups.
     pub(crate) fn kill(&mut self) {
-        if let Some(units) = &self.spec.units {
-            units.manager.kill(&units.all());
-            // The first request may have been lost, and SIGKILL does not stop a unit without processes.
-            units.manager.request_stop(&units.all());
-            return;
-        }
         if let Some(process) = &self.process {
             signal_group(process, Signal::KILL);
         }

@@ -7,7 +7,7 @@ use icefield_cgroup::OrphanProcesses;
 use icefield_runtime::StartError;
 use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
-use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord, SystemdUnits};
+use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord};
 use icefield_runtime::process::{Process, kill_session};
 use icefield_runtime::shim::STARTED_LINE;
 use icefield_spec::Millis;
@@ -15,7 +15,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 use super::watch::RunWatch;
-use crate::systemd;
 
 /// The timeout for a supervisor to start its process.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,20 +22,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time to wait for the remaining processes after their supervisor has exited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts a prepared replica, under a supervisor or as systemd units. The units replace those of the previous run, `before`.
+/// Starts a prepared replica under a supervisor.
 pub(crate) async fn launch(
     dirs: &ReplicaDir,
     spec: &LaunchSpec,
-    before: Option<&SystemdUnits>,
     shim: &[OsString],
 ) -> Result<(Process, RunWatch), StartError> {
-    match &spec.units {
-        Some(units) => systemd::launch(dirs, spec, units, before).await,
-        None => {
-            let (process, watch) = launch_supervisor(dirs, spec.run, shim).await?;
-            await_ready(dirs, spec, process, watch).await
-        }
-    }
+    let (process, watch) = launch_supervisor(dirs, spec.run, shim).await?;
+    await_ready(dirs, spec, process, watch).await
 }
 
 /// Waits until the container of a run has started, or its virtual machine has booted. The monitor limits that time.
@@ -113,9 +106,6 @@ pub(crate) async fn wait_for_exit(
     process: &Process,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
-    if let Some(units) = &spec.units {
-        return systemd::wait_for_exit(dirs, spec, units, watch).await;
-    }
     if let Err(error) = watch.exited().await {
         tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's supervisor");
     }

@@ -4,16 +4,12 @@ use icefield_runtime::process::pidfd;
 use tokio::io::unix::AsyncFd;
 use tokio::process::Child;
 
-use crate::systemd::UnitWatch;
-
 /// A handle for waiting until a run exits.
 pub(crate) enum RunWatch {
     /// A supervisor that this agent started, and so must reap.
     Own(Child),
     /// A supervisor that a previous agent started.
     Adopted(AsyncFd<std::os::fd::OwnedFd>),
-    /// systemd units, which have no supervisor.
-    Units(UnitWatch),
 }
 
 impl RunWatch {
@@ -27,10 +23,6 @@ impl RunWatch {
         match self {
             Self::Own(child) => child.wait().await.map(drop),
             Self::Adopted(fd) => fd.readable().await.map(drop),
-            Self::Units(units) => {
-                units.exited().await;
-                Ok(())
-            }
         }
     }
 }

@@ -6,4 +6,4 @@ mod variables;
 
 pub(crate) use fetch::SecretFetcher;
 pub(crate) use store::{LiveSecrets, MissingSecret, SecretStore};
-pub(crate) use variables::{SecretEnv, secret_variables, write_environment};
+pub(crate) use variables::{SecretEnv, secret_variables};

@@ -1,13 +1,9 @@
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
 
 use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
-use icefield_runtime::launch::{SecretVariables, render_env_file};
+use icefield_runtime::launch::SecretVariables;
 use icefield_spec::{Bytes, InvalidReference, SecretName, SecretVariable, Unit, ValuePart, expand};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
@@ -113,13 +109,6 @@ pub(crate) enum SecretVariableError {
     Format(#[from] InvalidReference),
     #[error("the replica's secret variables exceed {limit}; pass large secrets as files")]
     TooLarge { limit: Bytes },
-}
-
-/// Writes variables to an environment file for systemd, with `prefix` before their names.
-pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretEnv) -> io::Result<()> {
-    let text = render_env_file(prefix, variables.iter().map(|(name, value)| (name, value.0.as_str())));
-    let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())
 }
 
 /// A secret string. It can be serialised, but not printed.

@@ -91,7 +91,7 @@ impl Command {
     /// Waits until the command and its descendants have exited.
     pub(super) async fn exited(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
-        let has_exited = || self.replica.as_ref().is_some_and(|replica| replica.pid().is_some() && !replica.is_alive());
+        let has_exited = || self.replica.as_ref().is_some_and(|replica| !replica.is_alive());
         // A replica that stops kills its containers first, and exits after them.
         let deadline = Instant::now() + if code == KILLED { REPLICA_EXIT_TIMEOUT } else { Duration::ZERO };
         while !has_exited() && Instant::now() < deadline {

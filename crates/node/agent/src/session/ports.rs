@@ -72,7 +72,7 @@ pub(super) fn router(port: ForwardedPort) -> Router {
 /// Connects to the replica. The bodies of the request and of the response are the two directions of the connection.
 async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response {
     // Another program may have got the port since.
-    if port.process.pid().is_some() && !port.process.is_alive() {
+    if !port.process.is_alive() {
         return (StatusCode::GONE, "the replica has exited").into_response();
     }
     let connected = async {

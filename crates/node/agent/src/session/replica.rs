@@ -37,8 +37,7 @@ impl RunningReplica {
         let dirs = dirs.replica(&id);
         let record = record::read_or_warn::<ProcessRecord>(&dirs.process());
         // Some replicas consist only of units that wait for an event, and have no process.
-        let process =
-            record.map(|record| record.process).filter(|process| process.pid().is_none() || process.is_alive());
+        let process = record.map(|record| record.process).filter(Process::is_alive);
         match (process, read_spec(&dirs)) {
             (Some(process), Ok(spec)) => Ok(Self { dirs, spec, process }),
             _ => Err(SessionError::NotRunning(id)),

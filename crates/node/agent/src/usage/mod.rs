@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
-use icefield_cgroup::{container_cgroups, groups_of};
+use icefield_cgroup::container_cgroups;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, ReplicaDir, record};
 use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
@@ -88,7 +88,7 @@ struct CachedRun {
     spec: Arc<LaunchSpec>,
     process: Process,
     /// The root PID of the replica's process tree.
-    root: Option<u32>,
+    root: u32,
     last: Option<ReplicaMeasurement>,
 }
 
@@ -99,11 +99,10 @@ impl RunCache {
         let mut before = std::mem::take(&mut *runs);
         // What cannot be read is missing from this measurement only.
         for (replica, dirs) in dirs.known_replicas().unwrap_or_default() {
-            // A run of systemd's may have no process, or get another one.
-            let known = before.remove(&replica).filter(|run| run.spec.units.is_none() && run.process.is_alive());
+            let known = before.remove(&replica).filter(|run| run.process.is_alive());
             let run = known.or_else(|| {
                 let (spec, process) = running(&dirs)?;
-                let root = lock_holder(&dirs.lock()).ok().flatten().or(process.pid());
+                let root = lock_holder(&dirs.lock()).ok().flatten().unwrap_or(process.pid());
                 Some(CachedRun { spec: Arc::new(spec), process, root, last: None })
             });
             runs.extend(run.map(|run| (replica, run)));
@@ -118,7 +117,7 @@ impl RunCache {
 
 impl CachedRun {
     fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<ReplicaMeasurement> {
-        let (groups, memory_limit) = measured_cgroups(&self.spec, &self.process);
+        let (groups, memory_limit) = measured_cgroups(&self.spec);
         let mut used = match &self.last {
             Some(last) if last.is_cpu_summed_from_processes && last.groups == groups => {
                 Resources { cpu_time: None, memory: cgroups::memory(&groups) }
@@ -127,7 +126,7 @@ impl CachedRun {
         };
         let is_cpu_summed_from_processes = used.cpu_time.is_none();
         if used.cpu_time.is_none() || used.memory.is_none() {
-            let by_process = processes::sum(&processes::subtree(self.root?, table), self.root?);
+            let by_process = processes::sum(&processes::subtree(self.root, table), self.root);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }
@@ -146,15 +145,14 @@ impl CachedRun {
 }
 
 /// Returns the cgroups that are measured for a replica, and their limit.
-fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Option<Bytes>) {
-    match (&spec.units, &spec.sandbox, process.pid()) {
-        (Some(_), _, Some(pid)) => (groups_of(pid), spec.max_memory()),
-        (_, Some(_), _) => match container_cgroups(&spec.groups) {
+fn measured_cgroups(spec: &LaunchSpec) -> (Vec<PathBuf>, Option<Bytes>) {
+    match spec.sandbox {
+        Some(_) => match container_cgroups(&spec.groups) {
             // The node cannot distinguish the guest's memory from the VMM's, and only the replica's cgroups add up several containers.
             own if own.is_empty() || own.len() > spec.groups.len() => (spec.groups.clone(), spec.max_cgroup_memory()),
             own => (own, spec.max_memory()),
         },
-        _ => (spec.groups.clone(), spec.max_memory()),
+        None => (spec.groups.clone(), spec.max_memory()),
     }
 }
 

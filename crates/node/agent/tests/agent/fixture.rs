@@ -267,7 +267,6 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         log,
         archived_logs: LogRetention::default(),
         system: None,
-        systemd: None,
         checks_drivers: false,
         guests: Default::default(),
         dns: None,

@@ -5,7 +5,6 @@
 
 mod adoption;
 mod bad_records;
-mod cgroup;
 mod crash_guard;
 mod fake_server;
 mod fixture;
@@ -19,7 +18,6 @@ mod ports;
 mod runner;
 mod singletons;
 mod system;
-mod systemd;
 mod templates;
 mod termination;
 mod volumes;
@@ -61,7 +59,6 @@ fn main() -> ExitCode {
                 system::exec_context::TESTS,
                 templates::TESTS,
                 crash_guard::TESTS,
-                system::units::programs::TESTS,
             ];
             runner::run(&all.concat())
         }

@@ -2,10 +2,9 @@
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use icefield_fs::untrusted::nonblocking;
 use icefield_plan::ReplicaId;
 use rustix::process::geteuid;
 
@@ -51,15 +50,6 @@ impl Access {
     /// could make the agent write anywhere.
     pub fn ensure_listable(self, directory: &Path) -> io::Result<()> {
         self.create(directory, 0o750, 0o755)
-    }
-
-    /// Ensures that a file exists which the replica can open for writing.
-    pub fn ensure_writable(self, file: &Path) -> io::Result<()> {
-        let file = nonblocking().create(true).append(true).mode(0o600).open(file)?;
-        match self {
-            Self::Of { uid, gid } => fchown(&file, Some(uid), Some(gid)),
-            Self::Agent | Self::Everyone => Ok(()),
-        }
     }
 
     fn create(self, directory: &Path, own: u32, everyone: u32) -> io::Result<()> {

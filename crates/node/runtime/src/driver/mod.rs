@@ -62,7 +62,6 @@ const DRIVERS: &[&dyn Driver] = &[
 /// | clean up | [`clean_up`](Self::clean_up) after a run, [`prune`](Self::prune), [`shut_down`](Self::shut_down) | the agent |
 ///
 /// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
-/// Where systemd runs a replica, it takes the place of the supervisor.
 pub trait Driver: Sync {
     /// Returns the name: see [`Run::driver`].
     fn name(&self) -> &'static str;

@@ -33,7 +33,7 @@ impl<'a> Freezer<'a> {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        freezer.stopped.retain(|process| process.pid().is_some_and(is_stopped));
+        freezer.stopped.retain(|process| is_stopped(process.pid()));
         Ok(freezer)
     }
 
@@ -58,7 +58,7 @@ impl<'a> Freezer<'a> {
     /// Checks that everything is still frozen. A request to stop a replica, for one, comes with SIGCONT.
     pub(super) fn verify(&self) -> Result<(), FreezeError> {
         let holds = self.groups.iter().all(|group| is_frozen(group))
-            && self.stopped.iter().filter_map(Process::pid).all(is_stopped)
+            && self.stopped.iter().map(Process::pid).all(is_stopped)
             && !self.processes.outside_of(&self.groups).into_keys().any(is_running);
         if holds { Ok(()) } else { Err(FreezeError::Disturbed) }
     }

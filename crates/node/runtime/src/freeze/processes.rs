@@ -21,7 +21,7 @@ pub(super) struct ReplicaProcesses {
 }
 
 impl ReplicaProcesses {
-    /// Reads the records of `replicas`, which need not be running. They have local volumes, so systemd runs none of them.
+    /// Reads the records of `replicas`, which need not be running.
     pub(super) fn find(replicas: &[ReplicaDir]) -> Result<Self, FreezeError> {
         let mut found = Self::default();
         for dirs in replicas {

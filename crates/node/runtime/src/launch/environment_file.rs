@@ -3,10 +3,9 @@ use zeroize::Zeroizing;
 
 /// Returns variables as the text of an environment file, which systemd and shells read alike. Names that neither
 /// accepts are left out, because a shell would run them as commands.
-pub fn render_env_file<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
+pub(crate) fn render_env_file<'a>(variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for (name, value) in variables.filter(|(name, _)| is_shell_name(name)) {
-        text.push_str(prefix);
         text.push_str(name);
         text.push_str("=\"");
         for character in value.chars() {

@@ -14,7 +14,7 @@ mod spec;
 mod too_long;
 
 pub(crate) use copy::{pack, unpack};
-pub use environment_file::render_env_file;
+pub(crate) use environment_file::render_env_file;
 pub use exec::{Overrides, Task, read_spec};
 pub(crate) use exec::{
     SecretValues, die_with_parent, enter_replica, exec_program, join_cgroups, join_monitor_cgroups, run_task,
@@ -28,5 +28,5 @@ pub use incarnation::Incarnation;
 pub use mount_namespace::renew_private_tmp;
 pub use spec::{
     DEFERRED_ENV_PREFIX, ExitRecord, LaunchSpec, Mount, Outcome, ProcessRecord, ProgramSpec, SandboxSpec,
-    SecretVariables, StopRequest, SystemdConfig, SystemdManager, SystemdUnits,
+    SecretVariables, StopRequest,
 };

@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, MemoryLimit, Millis, Name, Stop, Timestamp, VolumeSource};
@@ -67,9 +66,6 @@ pub struct LaunchSpec {
     /// The directories to chown to the replica's user before the start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<PathBuf>,
-    /// The units that make up the replica, if systemd runs it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub units: Option<SystemdUnits>,
     /// The volumes that are mounted while it runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
@@ -153,22 +149,7 @@ pub struct ProgramSpec {
     pub directory: PathBuf,
 }
 
-impl ProgramSpec {
-    /// Returns the same program, started through `shim` as the user of the replica in `directory`. Until then, its variables have the
-    /// prefix [`DEFERRED_ENV_PREFIX`].
-    pub(crate) fn wrap_in_shim(&self, shim: &[OsString], directory: &Path) -> Self {
-        let text = |word: &OsStr| word.to_string_lossy().into_owned();
-        let own = shim.iter().map(|word| text(word));
-        let own = own.chain(["command".to_owned(), text(directory.as_os_str()), text(self.program.as_os_str())]);
-        let held_back = |(name, value): (&String, &String)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value.clone());
-        Self {
-            program: shim.first().map(PathBuf::from).unwrap_or_default(),
-            arguments: own.chain(self.arguments.iter().skip(1).cloned()).collect(),
-            environment: self.environment.iter().map(held_back).collect(),
-            directory: self.directory.clone(),
-        }
-    }
-}
+impl ProgramSpec {}
 
 /// The part of a launch spec for a container or virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,44 +178,6 @@ pub struct Mount {
     pub target: PathBuf,
     /// The NFS export or RBD image.
     pub source: VolumeSource,
-}
-
-/// The units that make up a replica. They are part of `run.json`, so that the next agent finds all of them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SystemdUnits {
-    /// The manager that runs the units.
-    pub manager: SystemdConfig,
-    /// The systemd target through which the replica is started and stopped.
-    pub target: String,
-    /// The service unit that runs the workload.
-    pub service: String,
-    /// The contents of the unit files, by path.
-    pub files: BTreeMap<String, String>,
-    /// The tmpfs file with the secret variables.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secrets: Option<PathBuf>,
-}
-
-/// The kind of a systemd manager.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum SystemdManager {
-    /// The system manager (PID 1).
-    System,
-    /// The manager of the user that the agent runs as.
-    User,
-}
-
-/// The systemd manager that runs services as units.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SystemdConfig {
-    /// The kind of the manager.
-    pub manager: SystemdManager,
-    /// The directory that units are linked into. The manager must read it, and a reboot must empty it.
-    pub unit_dir: PathBuf,
-    /// `XDG_RUNTIME_DIR` of a user's manager.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub runtime_dir: Option<PathBuf>,
 }
 
 /// The secret variables of a program. No record contains their values.
@@ -390,19 +333,6 @@ const fn signal_name(signal: i32) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_process_that_is_still_root_does_not_get_the_variables_of_a_service() {
-        let program = ProgramSpec {
-            program: "/bin/web".into(),
-            arguments: vec!["web".into(), "-v".into()],
-            environment: BTreeMap::from([("LD_PRELOAD".to_owned(), "/volume/own.so".to_owned())]),
-            directory: "/".into(),
-        };
-        let through = program.wrap_in_shim(&["/icefield".into(), "shim".into()], Path::new("/data/web-0"));
-        assert_eq!(through.arguments, ["/icefield", "shim", "command", "/data/web-0", "/bin/web", "-v"]);
-        assert_eq!(through.environment.keys().collect::<Vec<_>>(), ["ICEFIELD_FOR_PROGRAM_LD_PRELOAD"]);
-    }
 
     #[test]
     fn outcomes_have_readable_messages() {

@@ -3,5 +3,5 @@
 mod rotation;
 mod times;
 
-pub use rotation::{LogLimits, RotatingLog, copy_truncate, rotated};
-pub use times::{TimestampReader, record_time};
+pub use rotation::{LogLimits, RotatingLog, rotated};
+pub use times::TimestampReader;

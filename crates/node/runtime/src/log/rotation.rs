@@ -1,13 +1,11 @@
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::times::{TimestampWriter, copy_times, record_time, times_path};
+use super::times::{TimestampWriter, times_path};
 use crate::time::unix_time;
 
 /// The log rotation limits of a replica.
@@ -138,35 +136,6 @@ fn move_file(path: &Path, number: u32) -> io::Result<()> {
     moved
 }
 
-/// Rotates the log at `path` if it is full, like logrotate's `copytruncate`, for a writer that keeps the file open in append mode. Output
-/// between the copy and the truncation is lost. Also records the timestamp for subsequent output.
-pub fn copy_truncate(path: &Path, limits: LogLimits) {
-    if std::fs::metadata(path).is_ok_and(|data| data.len() > limits.file_bytes.max(1)) {
-        let last = limits.files.max(1) - 1;
-        for number in (1..last).rev() {
-            // Older files do not exist before the first rotations.
-            let _ = move_file(path, number);
-        }
-        if last > 0 {
-            let copy = rotated(path, 1);
-            if let Err(error) = copy_start(path, &copy).and_then(|_| copy_times(path, &copy)) {
-                tracing::warn!(throttled = true, %error, "cannot rotate {}; dropping its output", path.display());
-            }
-        }
-        // Losing old output is better than growing without limit.
-        if let Err(error) = nonblocking().write(true).truncate(true).open(path) {
-            tracing::warn!(throttled = true, %error, "cannot truncate {}, so it keeps growing", path.display());
-        }
-    }
-    record_time(path, unix_time());
-}
-
-/// Copies up to 32 MiB. The program owns its log, and can make it a sparse file of any size.
-fn copy_start(log: &Path, copy: &Path) -> io::Result<u64> {
-    let mut start = nonblocking().read(true).open(log)?.take(32 << 20);
-    io::copy(&mut start, &mut OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(copy)?)
-}
-
 /// Returns the path of the file after `number` rotations; 0 is the one being written.
 pub fn rotated(path: &Path, number: u32) -> PathBuf {
     if number == 0 {
@@ -252,31 +221,10 @@ mod tests {
     }
 
     #[test]
-    fn copy_truncate_keeps_the_writers_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("log");
-        let mut writer = OpenOptions::new().create(true).append(true).open(&path).unwrap();
-        for text in ["first line\n", "second line\n", "third line\n", "x\n"] {
-            copy_truncate(&path, LogLimits { file_bytes: 5, files: 3 });
-            writer.write_all(text.as_bytes()).unwrap();
-        }
-        assert_eq!(files(directory.path()), ["x\n", "third line\n", "second line\n"].map(str::to_owned));
-    }
-
-    #[test]
     fn one_file_is_enough() {
         let directory = tempfile::tempdir().unwrap();
         let mut log = log(directory.path(), 10, 1);
         log.write(b"one\ntwo\nthree\nfour\n");
         assert_eq!(files(directory.path()), ["four\n".to_owned()]);
-    }
-
-    #[test]
-    fn a_huge_sparse_log_is_not_copied_whole() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("log");
-        File::create(&path).unwrap().set_len(1 << 30).unwrap();
-        copy_truncate(&path, LogLimits { file_bytes: 5, files: 3 });
-        assert_eq!(rotated(&path, 1).metadata().unwrap().len(), 32 << 20);
     }
 }

@@ -3,8 +3,6 @@
 //! A log file is exactly what the program wrote. Its times are in a second file beside it, such as `log.times` or `log.1.times`. The second
 //! file begins with the inode of its log. Each entry after that has 12 bytes: 6 for a position in the log, and 6 for the time at which the
 //! output from there on was written, in milliseconds since the Unix epoch. All numbers are in little-endian order.
-//!
-//! The output that systemd writes has an entry only every few seconds.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -12,7 +10,6 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use icefield_fs::untrusted::nonblocking;
 use icefield_spec::Timestamp;
 
 use super::rotation::rotated;
@@ -90,22 +87,6 @@ impl TimestampWriter {
     pub(crate) const fn size(&self) -> u64 {
         self.size
     }
-}
-
-/// Records the current size of the log at `path`, which another process writes. Later output gets the time `now`.
-pub fn record_time(path: &Path, now: Timestamp) {
-    if let Ok(log) = nonblocking().read(true).open(path)
-        && let Ok(data) = log.metadata()
-    {
-        TimestampWriter::open(path, &log).record(data.len(), now);
-    }
-}
-
-/// Copies the index of the log at `path` for `copy`, a copy of that log.
-pub(crate) fn copy_times(path: &Path, copy: &Path) -> io::Result<()> {
-    std::fs::copy(times_path(path), times_path(copy))?;
-    let inode = std::fs::metadata(copy)?.ino();
-    OpenOptions::new().write(true).open(times_path(copy))?.write_all_at(&inode.to_le_bytes(), 0)
 }
 
 /// Reads the timestamp index of a log file sequentially.
@@ -269,22 +250,5 @@ mod tests {
         TimestampWriter::open(&written.path(), &written.log).record(0, at(7));
         assert_eq!(written.times(&[0]), [Some(at(7))]);
         drop(old);
-    }
-
-    #[test]
-    fn output_of_another_writer_gets_the_time_of_the_last_poll() {
-        let mut written = Written::new();
-        for time in [0, 5000, 10_000] {
-            record_time(&written.path(), at(time));
-            written.log.write_all(b"12345").unwrap();
-        }
-        assert_eq!(written.times(&[0, 5, 10]), [at(0), at(5000), at(10_000)].map(Some));
-        record_time(&written.path(), at(15_000));
-        record_time(&written.path(), at(20_000));
-        written.log.write_all(b"6").unwrap();
-        assert_eq!(written.times(&[14, 15]), [at(10_000), at(20_000)].map(Some), "it was silent for a while");
-        written.log.set_len(0).unwrap();
-        record_time(&written.path(), at(25_000));
-        assert_eq!(written.times(&[0]), [Some(at(25_000))]);
     }
 }

@@ -12,7 +12,7 @@ use crate::process::Process;
 
 /// Opens a namespace of a running process. `kind` is a file name in `/proc/PID/ns`.
 pub(crate) fn open(process: &Process, kind: &str) -> io::Result<File> {
-    let opened = File::open(format!("/proc/{}/ns/{kind}", process.pid().unwrap_or_default()));
+    let opened = File::open(format!("/proc/{}/ns/{kind}", process.pid()));
     // Checking afterwards proves that the PID had not been reused.
     if !process.is_alive() {
         return Err(io::Error::other("the process that held it has exited"));

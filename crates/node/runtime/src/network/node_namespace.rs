@@ -99,7 +99,7 @@ impl NodeNamespace {
     }
 
     fn holder_file(&self, name: &str) -> PathBuf {
-        format!("/proc/{}/{name}", self.holder.pid().unwrap_or_default()).into()
+        format!("/proc/{}/{name}", self.holder.pid()).into()
     }
 
     /// Routes the namespace to the addresses of other nodes, and forwards the host's address `udp` to the same port in it. It blocks,
@@ -140,7 +140,7 @@ impl Uplink {
 /// Returns the processes in the network namespace of `holder`, except the caller.
 fn members(holder: &Process) -> Vec<Process> {
     let namespace_of = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    let Some(namespace) = holder.pid().and_then(namespace_of).filter(|_| holder.is_alive()) else { return Vec::new() };
+    let Some(namespace) = namespace_of(holder.pid()).filter(|_| holder.is_alive()) else { return Vec::new() };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())

@@ -7,11 +7,9 @@ use zeroize::Zeroizing;
 
 use super::table::Entry;
 
-/// A process identity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that
-/// wait for an event.
+/// A process identity that is safe against PID reuse.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// The PID; 0 for no process.
     pub(super) pid: u32,
     /// The start time, in clock ticks since boot.
     start: u64,
@@ -29,19 +27,9 @@ impl Process {
         Ok(Self { pid: entry.pid, start: entry.start, boot: boot_id()? })
     }
 
-    /// Returns the identity of an exited process with this PID.
-    pub fn from_exited_pid(pid: u32) -> Self {
-        Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
-    }
-
-    /// Returns a value that stands for no process: a replica may consist of timers, sockets and the like.
-    pub fn none() -> Self {
-        Self::from_exited_pid(0)
-    }
-
-    /// Returns its PID; `None` if this stands for no process.
-    pub const fn pid(&self) -> Option<u32> {
-        if self.pid == 0 { None } else { Some(self.pid) }
+    /// Returns its PID.
+    pub const fn pid(&self) -> u32 {
+        self.pid
     }
 
     /// True if the process is still running.
@@ -103,8 +91,6 @@ mod tests {
         assert!(!Process { start: own.start + 1, ..own.clone() }.is_alive(), "another start time");
         assert!(!Process { boot: "another".into(), ..own.clone() }.is_alive(), "another boot");
         assert!(!Process { pid: u32::MAX, ..own.clone() }.is_alive(), "no such number");
-        let none = Process::none();
-        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_from_current_boot());
-        assert_eq!(own.pid(), Some(std::process::id()));
+        assert_eq!(own.pid(), std::process::id());
     }
 }

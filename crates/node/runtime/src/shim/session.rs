@@ -12,10 +12,9 @@ use rustix::process::{Signal, getpid, getppid, ioctl_tiocsctty, set_child_subrea
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::check::join_unit;
 use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
-use crate::launch::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, ProcessRecord, read_spec};
+use crate::launch::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, ProcessRecord};
 use crate::process::{pidfd, signal_descendants};
 use crate::time::wait_at_most;
 
@@ -50,7 +49,7 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         return Ok(EXIT_INTERNAL_ERROR);
     }
     let record = record::read::<ProcessRecord>(&dirs.process()).map_err(io::Error::other)?;
-    let replica = record.map(|record| record.process).and_then(|process| process.pid().map(|pid| (process, pid)));
+    let replica = record.map(|record| (record.process.clone(), record.process.pid()));
     let replica = match replica {
         Some((process, pid)) => {
             let ends = watch(Some(pid))?;
@@ -61,9 +60,6 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         }
         None => None,
     };
-    if read_spec(dirs).is_ok_and(|spec| spec.units.is_some()) {
-        join_unit(dirs);
-    }
     let mut child = Command::new(&words[0]).args(&words[1..]).spawn()?;
     let mut ends = std::pin::pin!(exited(watch(Some(child.id()))?));
     let asked = tokio::select! {

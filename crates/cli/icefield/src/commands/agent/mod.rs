@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_agent::{
     Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers,
-    Shutdown, Sources, SystemConfig, SystemdConfig, Timings,
+    Shutdown, Sources, SystemConfig, Timings,
 };
 use icefield_api::{Capacity, ErrorCode};
 use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
 use icefield_command::CommandError;
-use icefield_command::environment::variable;
 use icefield_command::token_argument::join_token;
 use icefield_pki::{Identity, JoinToken};
 use icefield_provision::install::AGENT_PORT;
@@ -122,12 +121,6 @@ pub(crate) struct AgentArgs {
     /// Disable peer-to-peer closure distribution, in both directions
     #[arg(long, help_heading = "Nix")]
     no_peers: bool,
-    /// Run nix() services as units of this systemd instance
-    #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
-    systemd: Option<Manager>,
-    /// Link units into this directory, instead of systemd's runtime unit directory
-    #[arg(long, value_name = "DIR", requires = "systemd", help_heading = "Services in systemd")]
-    unit_dir: Option<PathBuf>,
     /// Serve service discovery DNS on this address: one of this node, or a loopback address such as 127.0.0.1:53
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns: Option<SocketAddr>,
@@ -150,15 +143,6 @@ pub(crate) struct AgentArgs {
     /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
-}
-
-/// The systemd that runs services.
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Manager {
-    /// The system instance
-    System,
-    /// The user instance of the agent's user
-    User,
 }
 
 pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
@@ -196,7 +180,6 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     }
     let authorities = connect::ca_bundle_path();
     let exchange = (!arguments.no_peers).then_some(ExchangeConfig { listen: cache_listen, authorities });
-    let systemd = systemd(&arguments)?;
     let users = users(&arguments, !is_local)?;
     let dns = dns_address(&arguments);
     let host = host_config(&arguments)?;
@@ -221,7 +204,6 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         log: LogLimits::default(),
         archived_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
         system,
-        systemd,
         // A development cluster shows the error of a replica itself, and must start at once.
         checks_drivers: !is_local && !arguments.no_driver_checks,
         guests: arguments.guests.config(),
@@ -272,26 +254,6 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
                 .hint(format!("start the agent as root, or omit {option}")))
         }
     }
-}
-
-/// Returns the configuration of the systemd that runs services; `None` if --systemd is not given.
-fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError> {
-    let mut config = match arguments.systemd {
-        None => return Ok(None),
-        Some(Manager::System) => SystemdConfig::system(),
-        Some(Manager::User) => {
-            let directory = variable("XDG_RUNTIME_DIR");
-            let missing = "cannot find the systemd user instance: XDG_RUNTIME_DIR is not set";
-            SystemdConfig::user(
-                directory
-                    .ok_or_else(|| CommandError::new(missing).hint("use `--systemd system` for the system instance"))?,
-            )
-        }
-    };
-    if let Some(directory) = &arguments.unit_dir {
-        config.unit_dir = directory.clone();
-    }
-    Ok(Some(config))
 }
 
 /// Returns the configuration for switching the node to the system of its base; `None` if the agent leaves the system alone.

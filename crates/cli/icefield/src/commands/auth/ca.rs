@@ -20,6 +20,8 @@ enum CaCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
+    /// Prints the certificates of the CAs as PEM, for programs that connect to the servers
+    Export,
     /// Rotates the CA without downtime
     ///
     /// First the new CA is distributed to every machine, then all certificates are reissued, and finally the old CA is distrusted. The
@@ -49,6 +51,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CaArgs) -> Result<u8, Comma
                     return Ok(0);
                 }
                 status
+            }
+            CaCommand::Export => {
+                output::line(client.trust().await?.bundle.to_pem().trim_end())?;
+                return Ok(0);
             }
             CaCommand::Rotate { spread, finish, yes } => {
                 let locked_out = if *finish && !yes { client.ca().await?.waits_for } else { Vec::new() };

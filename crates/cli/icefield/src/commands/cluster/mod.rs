@@ -17,7 +17,6 @@ pub(crate) mod restore;
 pub(crate) mod security;
 mod silence;
 mod upgrade;
-pub(crate) mod xds;
 
 use clap::{Args, Subcommand};
 use icefield_command::CommandError;
@@ -50,7 +49,6 @@ enum ClusterCommand {
     Promote(promote::PromoteClusterArgs),
     #[cfg(feature = "linux")]
     Recover(recover::RecoverArgs),
-    Xds(xds::XdsArgs),
 }
 
 impl ClusterAdminArgs {
@@ -80,6 +78,5 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ClusterAdminArgs) -> Result
         ClusterCommand::Promote(arguments) => promote::run(cluster, arguments),
         #[cfg(feature = "linux")]
         ClusterCommand::Recover(arguments) => recover::run(arguments),
-        ClusterCommand::Xds(arguments) => xds::run(cluster, arguments),
     }
 }

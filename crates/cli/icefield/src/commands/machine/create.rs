@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
-use icefield_build::pool_image::find_pool;
+use icefield_build::pool_image::{ImageOptions, find_pool};
 use icefield_command::CommandError;
 use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
 use icefield_provision::image::Format;
@@ -12,7 +12,7 @@ use icefield_spec::{Bytes, Millis, Name};
 use super::image::summary;
 use super::seed::SshKeyArgs;
 use super::site;
-use crate::args::build::ImageBuildArgs;
+use crate::args::build::BuildArgs;
 use crate::args::{ClusterArgs, SourceArgs};
 use crate::build_view::BuildView;
 use crate::source::Source;
@@ -60,7 +60,7 @@ pub(super) struct CreateArgs {
     #[arg(last = true, value_name = "OPTION")]
     qemu: Vec<String>,
     #[command(flatten)]
-    image: ImageBuildArgs,
+    build: BuildArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -120,12 +120,12 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     let missing = count.saturating_sub(existing);
     let image = (missing > 0)
         .then(|| {
-            arguments.image.options().get(
+            ImageOptions { build: arguments.build.options(), share: None }.get(
                 &spec,
                 source.directory(),
                 &arguments.pool,
                 Format::QCOW2,
-                &BuildView::new(arguments.image.build.logs),
+                &BuildView::new(arguments.build.logs),
             )
         })
         .transpose()?;
@@ -182,9 +182,7 @@ impl CreateArgs {
     /// Applies the whole file to the machines' own cluster.
     fn apply(&self, site: &Site) -> Result<(), CommandError> {
         let mut command = Command::new(icefield_command::environment::own_binary());
-        command
-            .args(["apply", "--yes", "--server", &site.urls().join(",")])
-            .args(self.image.build.options().arguments());
+        command.args(["apply", "--yes", "--server", &site.urls().join(",")]).args(self.build.options().arguments());
         command.args(self.source.define.iter().flat_map(|variable| ["-D", variable])).arg("--").arg(&self.source.file);
         match command.status()?.code() {
             Some(0) => Ok(()),

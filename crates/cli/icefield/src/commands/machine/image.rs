@@ -7,12 +7,12 @@ use icefield_provision::image::Format;
 use icefield_spec::Name;
 use serde::Serialize;
 
-use crate::args::build::ImageBuildArgs;
+use crate::args::build::BuildArgs;
 use crate::args::builders::BuildersArgs;
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
 use crate::build_view::BuildView;
-use crate::output;
 use crate::source::{Evaluated, Source};
+use crate::{connect, output};
 
 /// Builds the boot image for a pool's machines
 ///
@@ -39,10 +39,13 @@ enum ImageCommand {
         /// Only evaluate a NixOS image, and print its derivation
         #[arg(long, conflicts_with = "json")]
         dry_run: bool,
+        /// Upload the image to the cluster's cache, or fetch it from there if it was built from the same input
+        #[arg(long, conflicts_with = "dry_run")]
+        share: bool,
         #[command(flatten)]
         json: JsonArgs,
         #[command(flatten)]
-        options: ImageBuildArgs,
+        options: BuildArgs,
         #[command(flatten)]
         builders: BuildersArgs,
     },
@@ -59,9 +62,11 @@ struct ImageJson<'a> {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, CommandError> {
-    let ImageCommand::Build { pool, source, format: chosen, dry_run, json, options, builders } = &arguments.command;
+    let ImageCommand::Build { pool, source, format: chosen, dry_run, share, json, options, builders } =
+        &arguments.command;
     let source = Source::find(source)?;
-    let mut options = ImageOptions { build: options.build.on(builders, cluster)?, ..options.options() };
+    let share = share.then(|| connect::require(cluster)).transpose()?;
+    let mut options = ImageOptions { build: options.on(builders, cluster)?, share };
     let Evaluated { spec, infrastructure, .. } = source.load()?;
     let spec = infrastructure.image_spec(&spec, pool).unwrap_or(spec);
     let declared = find_pool(&spec, pool)?.machine.base.as_ref().and_then(|base| spec.bases.get(base)?.image.clone());
@@ -88,7 +93,7 @@ pub(super) fn summary(pool: &Name, image: &PoolImage) -> String {
     let origin = match image.origin {
         ImageOrigin::Built => "is built",
         ImageOrigin::Unchanged => "is unchanged",
-        ImageOrigin::Fetched => "came from the cache",
+        ImageOrigin::Fetched => "came from the cluster's cache",
     };
     format!("{} the image of {pool} {origin}", style("✓").green())
 }

@@ -68,17 +68,20 @@ fn a_report_ages_after_it_is_received() {
 
 #[test]
 fn a_noisy_node_does_not_starve_others() {
+    use icefield_api::SystemReport;
     let mut seen = Observations::new(time(0));
+    let drifted =
+        |drift| Heartbeat { system: Some(SystemReport { drift, ..SystemReport::default() }), ..heartbeat(vec![]) };
     let mut reported = 0;
     // Twice a second, for a day.
     for turn in 0..2 * 24 * 3_600 {
         let drift = (0..3).map(|line| format!("{turn}/{line}").into()).collect();
-        seen.heartbeat(&name("bad"), Heartbeat { drift, ..heartbeat(vec![]) }, time(turn * 500));
+        seen.heartbeat(&name("bad"), drifted(drift), time(turn * 500));
         reported += seen.take_notes(&State::default(), time(turn * 500)).map_or(0, |_| 1);
     }
     assert!((400..=600).contains(&reported), "{reported} events in a day");
     for drift in [vec![], vec!["a unit was changed".into()]] {
-        seen.heartbeat(&name("good"), Heartbeat { drift, ..heartbeat(vec![]) }, time(9));
+        seen.heartbeat(&name("good"), drifted(drift), time(9));
     }
     let Some(Command::Note { notes, .. }) = seen.take_notes(&State::default(), time(9)) else { panic!("no notes") };
     assert_eq!(notes[0].2, "a unit was changed");

@@ -54,7 +54,7 @@ impl State {
         if is_same { Vec::new() } else { self.nodes.keys().cloned().collect() }
     }
 
-    /// Returns the gateways that use a secret, and the services whose routes do. Envoy gets no secrets from the cluster.
+    /// Returns the gateways that use a secret, and the services whose routes do.
     pub(in crate::state) fn gateways_with(&self, id: &SecretId) -> Vec<ServiceName> {
         let services = self.spec.iter().flat_map(|spec| &spec.services);
         let users = services.filter(|(name, service)| {
@@ -62,7 +62,7 @@ impl State {
                 let mut secrets = service.routes.iter().flatten().filter_map(Route::secret);
                 return service.namespace == id.namespace && secrets.any(|secret| *secret == id.name);
             };
-            if !service.daemon || service.namespace != id.namespace {
+            if service.namespace != id.namespace {
                 return false;
             }
             gateway.secret_names().contains(&id.name)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use icefield_api::{ClosureManifest, ClosureProgress, ErrorCode, SCHEMA};
 use icefield_cache::{NarInfo, StoreDir, manifest_narinfos};
@@ -116,6 +117,21 @@ pub(crate) async fn manifest(
     let state = app.group.state().await;
     let root = state.closures.keys().find(|root| root.base_name() == name).ok_or_else(absent)?;
     find(&app, &state, root).await?.map(Json).ok_or_else(absent)
+}
+
+/// Returns a file of Nix's binary cache protocol, other than a NAR.
+pub(crate) async fn substituter_file(
+    State(app): State<Arc<App>>,
+    Path(file): Path<String>,
+) -> Result<Response, ApiError> {
+    if file == "nix-cache-info" {
+        // Nix prefers cache.nixos.org, whose priority is 40. Its NARs are compressed, and cost the servers nothing.
+        return Ok("WantMassQuery: 1\nPriority: 50\n".into_response());
+    }
+    let absent = || ApiError::not_found(format!("{file:?} not found in the cluster's cache"));
+    let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse().ok()).ok_or_else(absent)?;
+    let info = app.packages.find_store_path(hash).await.map_err(unreadable)?.ok_or_else(absent)?;
+    Ok(info.into_response())
 }
 
 pub(crate) async fn find(app: &App, state: &Agreed, root: &StorePath) -> Result<Option<ClosureManifest>, ApiError> {

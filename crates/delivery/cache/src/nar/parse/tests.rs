@@ -7,7 +7,7 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::*;
-use crate::nar::{Listing, Sink, pack};
+use crate::nar::{Sink, pack};
 
 /// A tree in memory.
 #[derive(Debug, Clone, PartialEq)]
@@ -233,28 +233,4 @@ fn directories_may_not_be_too_deep() {
         tree = Tree::Directory([(b"d".to_vec(), tree)].into());
     }
     assert!(read(&nar(&tree), 64).unwrap_err().to_string().contains("too deep"));
-}
-
-#[test]
-fn listing_describes_every_entry() {
-    let file = |contents: &[u8]| Tree::File { executable: true, contents: contents.to_vec() };
-    let bin = Tree::Directory([(b"a\"b".to_vec(), file(b"hello")), (b"c".to_vec(), Tree::Link(b"a".to_vec()))].into());
-    let bytes = nar(&Tree::Directory([(b"bin".to_vec(), bin), (b"empty".to_vec(), Tree::Directory([].into()))].into()));
-    let mut parser = Parser::default();
-    let mut listing = Listing::new(Vec::new()).unwrap();
-    parser.read(&bytes, &mut |event| listing.record(event)).unwrap();
-    let listing: serde_json::Value = serde_json::from_slice(&listing.finish().unwrap()).unwrap();
-    let offset = listing["root"]["entries"]["bin"]["entries"]["a\"b"]["narOffset"].as_u64().unwrap() as usize;
-    assert_eq!(&bytes[offset..offset + 5], b"hello");
-    let expected = serde_json::json!({
-        "version": 1,
-        "root": {"type": "directory", "entries": {
-            "bin": {"type": "directory", "entries": {
-                "a\"b": {"type": "regular", "size": 5, "executable": true, "narOffset": offset},
-                "c": {"type": "symlink", "target": "a"},
-            }},
-            "empty": {"type": "directory", "entries": {}},
-        }},
-    });
-    assert_eq!(listing, expected);
 }

@@ -75,9 +75,6 @@ pub enum RouteRejection {
     /// The gateway cannot obtain a wildcard certificate.
     #[error("a wildcard needs a gateway with the DNS-01 challenge; list the host names instead")]
     NoWildcardCertificate,
-    /// The shared gateway is an Envoy, which would reject all routes for lack of the secret's file.
-    #[error("the shared gateway is an Envoy, which gets no secrets of namespaces; use forward_auth()")]
-    NoSecrets,
     /// This service has a route with the same host and path.
     #[error("{0} has a route with the same host and path; remove one of the two")]
     Conflict(ServiceName),
@@ -172,10 +169,6 @@ impl Ingress {
         if let Some(RouteAuth::Basic { secret }) = &mut route.auth
             && let Some(namespace) = service.namespace()
         {
-            if !spec.services[gateway].daemon {
-                make_unavailable(route);
-                return Some(RouteRejection::NoSecrets);
-            }
             self.alias_secret(namespace, secret);
         }
         let check = |backend: &Backend| check_backend(spec, gateway, service, backend);

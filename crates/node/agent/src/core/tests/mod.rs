@@ -154,7 +154,7 @@ fn words(action: &Action) -> String {
 }
 
 fn started() -> Event {
-    Event::Started { pid: Some(7) }
+    Event::Started { pid: 7 }
 }
 
 fn ended(exit_reason: &str) -> Event {
@@ -176,7 +176,7 @@ fn found_running(unit: &Unit, was_healthy: bool) -> InitialState {
         drain: super::drain(unit),
         restarts: 4,
         failures: 0,
-        pid: Some(7),
+        pid: 7,
         ran_for: Duration::from_secs(60),
         was_healthy,
         once: unit.once,

@@ -13,7 +13,7 @@ fn ends_with(code: Option<i32>) -> Event {
 fn running() -> World {
     let mut world = World::new(node_config(&[("job/3", &once())]));
     assert_eq!(world.reconcile(), ["start job/3"]);
-    world.on_event("job/3", Event::Started { pid: Some(7) });
+    world.on_event("job/3", Event::Started { pid: 7 });
     world
 }
 

@@ -1,8 +1,7 @@
 use std::fs::{self, OpenOptions};
-use std::io::Write as _;
 use std::time::SystemTime;
 
-use icefield_runtime::log::{LogLimits, RotatingLog, copy_truncate};
+use icefield_runtime::log::{LogLimits, RotatingLog};
 use icefield_runtime::time::unix_time;
 use icefield_spec::SinkTarget;
 use proptest::prelude::*;
@@ -138,22 +137,6 @@ fn the_last_lines_of_a_removed_replica_are_sent() {
     fs::remove_dir_all(replica.root()).unwrap();
     node.write("web/0", SMALL, &["anew\n"]);
     assert_eq!(node.rest(), "bbbbbbbbbbbbbbb ccccccccccccccc anew ");
-}
-
-#[test]
-fn a_log_that_systemd_writes_is_followed_when_it_is_truncated() {
-    let mut node = Node::new();
-    let log = node.log("web/0");
-    let mut writer = OpenOptions::new().create(true).append(true).open(&log).unwrap();
-    let limits = LogLimits { file_bytes: 5, files: 3 };
-    copy_truncate(&log, limits);
-    writer.write_all(b"first\n").unwrap();
-    assert_eq!(node.rest(), "first ");
-    writer.write_all(b"second\n").unwrap();
-    std::thread::sleep(Duration::from_millis(2));
-    copy_truncate(&log, limits);
-    writer.write_all(b"third, which is longer than the others\n").unwrap();
-    assert_eq!(node.rest(), "second third, which is longer than the others ");
 }
 
 #[test]

@@ -1,6 +1,5 @@
-//! Tests that need root, cgroups or systemd.
+//! Tests that need root or cgroups.
 
 pub(crate) mod exec_context;
 pub(crate) mod limits;
-pub(crate) mod units;
 pub(crate) mod users;

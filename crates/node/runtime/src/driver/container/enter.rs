@@ -55,7 +55,7 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
 /// Returns the TCP addresses on which the programs of a container with its own network listen; `None` if no such container runs.
 pub fn container_listeners(dirs: &ReplicaDir) -> Option<BTreeSet<SocketAddr>> {
     let init = record::read_or_warn::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).filter(Process::is_alive)?;
-    let init = procfs::process::Process::new(init.pid()?.try_into().ok()?).ok()?;
+    let init = procfs::process::Process::new(init.pid().try_into().ok()?).ok()?;
     // The second table is missing without IPv6.
     let sockets = init.tcp().ok()?.into_iter().chain(init.tcp6().unwrap_or_default());
     let addresses = sockets.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address);
@@ -67,7 +67,7 @@ pub fn container_listeners(dirs: &ReplicaDir) -> Option<BTreeSet<SocketAddr>> {
 fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("the container has exited");
     let process = record::read_or_warn::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).ok_or_else(gone)?;
-    let pid = process.pid().ok_or_else(gone)?;
+    let pid = process.pid();
     let users = File::open(format!("/proc/{pid}/ns/user"))?;
     let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;
     let directory = fs::read_link(format!("/proc/{pid}/cwd"))?;

@@ -26,7 +26,7 @@ impl IdentityDisk {
 
     /// Creates the disk with the guest's spec, an environment file for shells and systemd, and `files`.
     pub(super) fn new(spec: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
-        let variables = render_env_file("", spec.variables.iter().map(|(name, value)| (name, value.as_str())));
+        let variables = render_env_file(spec.variables.iter().map(|(name, value)| (name, value.as_str())));
         let spec = Zeroizing::new(serde_json::to_vec(spec)?);
         let archive = archive(&[(SPEC_FILE, &spec), ("environment", variables.as_bytes())], files)?;
         let mut disk = Self::blank()?;
