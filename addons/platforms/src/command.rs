@@ -47,7 +47,7 @@ pub fn http_client(ca_bundle: Option<PathBuf>) -> Result<reqwest::Client, Comman
         CommandError::caused_by(format!("no valid CA certificates in {}", path.display()), error)
     };
     let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
-    let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
+    let tls = icefield_pki::public_config(&ca_certificates).map_err(|error| failed(&error))?;
     reqwest::Client::builder()
         .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
         // Following a redirect would leak credentials.

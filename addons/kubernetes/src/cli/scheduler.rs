@@ -1,7 +1,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use clap::{Args, Subcommand};
-use icefield::platform::ChronyArgs;
 use icefield::render::count;
 use icefield::{CommandError, connect, daemon, output};
 use icefield_clock::ClockMeter;
@@ -52,8 +51,9 @@ enum SchedulerCommand {
         /// The name of this machine's node
         #[arg(long, value_name = "NAME")]
         node: String,
-        #[command(flatten)]
-        chrony: ChronyArgs,
+        /// The address of chronyd's command port, used to read the clock error
+        #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = icefield_clock::CHRONY_ADDRESS)]
+        chrony: std::net::SocketAddr,
     },
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
             }
             SchedulerCommand::Clock { node, chrony } => {
                 daemon::log_to_stderr();
-                let mut meter = ClockMeter::new(chrony.chrony);
+                let mut meter = ClockMeter::new(*chrony);
                 let mut ticks = tokio::time::interval(ClockMeter::INTERVAL);
                 let next_grade = async || {
                     ticks.tick().await;

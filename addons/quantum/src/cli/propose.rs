@@ -29,6 +29,8 @@ pub(super) async fn run(client: &Client, arguments: &ProposeArgs) -> Result<u8, 
     let ProposeArgs { seconds, moves, ahead } = *arguments;
     let request = RebalanceProblemRequest { ahead: ahead.unwrap_or_default() };
     let RebalanceProblem { basis, problem, layout, .. } = client.call(GetRebalanceProblem, [], &request).await?;
+    let problem = serde_json::from_str(problem.get())
+        .map_err(|error| CommandError::caused_by("cannot read the problem", &error))?;
 
     let seed = basis.version.get();
     // The runtime's only thread must stay free to notice when the server closes the idle connection.

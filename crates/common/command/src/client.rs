@@ -40,7 +40,7 @@ pub fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
         CommandError::caused_by(format!("cannot load CA certificates from {}", path.display()), error)
     };
     let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
-    let config = icefield_cache::public_config(&text).map_err(|error| failed(&error))?;
+    let config = icefield_pki::public_config(&text).map_err(|error| failed(&error))?;
     Ok(Http::new(options, Some(config)))
 }
 

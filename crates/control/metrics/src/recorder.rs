@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use icefield_api::{Line, NodeSample, NodeState, NodeStatus, RoundTrips, ServiceSample, ServiceStatus};
 use icefield_openmetrics::exposition::is_down;
 use icefield_openmetrics::summary::{add_sample, is_plausible, quantile, within};
-use icefield_placement::{Placement, ReplicaId};
+use icefield_plan::{Placement, ReplicaId};
 use icefield_spec::{
     Flow, Millis, Name, ReplicaIndex, RoutedRequests, Service, ServiceIndex, ServiceName, Spec, Timestamp,
 };

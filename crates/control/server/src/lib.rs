@@ -23,9 +23,13 @@
 
 mod acme;
 mod backups;
+mod blocking;
 mod catalog_updater;
 mod clock;
 mod cluster_log;
+mod compute_limit;
+mod context;
+mod error;
 mod extras;
 mod http;
 mod leader_state;

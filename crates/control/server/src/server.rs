@@ -1,3 +1,4 @@
+use crate::context::{Context, ExternalClients};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -23,8 +24,9 @@ use tracing::{Instrument, info_span};
 use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::cluster_log::ClusterLog;
+use crate::compute_limit::ComputeLimit;
 use crate::extras::Extras;
-use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
+use crate::http::{self, Admission, App, HttpTransport, ParseMemory};
 use crate::leader_state::LeaderState;
 use crate::members::{self, PeerReports, Search, announce_address};
 use crate::monitoring::{self, Monitoring};
@@ -202,17 +204,14 @@ impl Server {
         let catalog_updater =
             Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
         let catalogs = Arc::clone(&catalog_updater);
-        let search_lock = Arc::default();
         let leads = Arc::clone(&leader_state);
         let (members_sender, membership) = watch::channel(None);
         let peer_reports = Arc::new(PeerReports::default());
-        let app = App {
+        let context = Arc::new(Context {
+            data: data.clone(),
+            outside: ExternalClients::new(&extras.authorities),
             group: Arc::clone(&group),
             leader_state: leads,
-            catalog_updater: catalogs,
-            relay: Relay::default(),
-            unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
-            forward_permits: Semaphore::new(64),
             clock,
             timings,
             api,
@@ -223,6 +222,21 @@ impl Server {
             vault: Arc::clone(&vault),
             packages: Arc::clone(&packages),
             http: http.clone(),
+            observation_lock: Default::default(),
+            snapshot_lock: Default::default(),
+            overview: Default::default(),
+            extras,
+            shutdown_signal,
+        });
+        let monitoring = Arc::new(Monitoring::new(Arc::clone(&context)));
+        let compute_limit = Arc::new(ComputeLimit::new());
+        let app = App {
+            context: Arc::clone(&context),
+            relay: Arc::new(Relay::new(catalogs, Arc::clone(&monitoring), Arc::clone(&compute_limit))),
+            monitoring: Arc::clone(&monitoring),
+            compute_limit,
+            unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
+            forward_permits: Semaphore::new(64),
             throttle: Default::default(),
             denial_limits: crate::http::DenialLimits::new(),
             renewal_limits: RateLimits::new(App::CERT_RENEWAL_RATE_LIMIT).into(),
@@ -231,31 +245,23 @@ impl Server {
             credential_reads: Default::default(),
             backup_targets: Default::default(),
             request_clock: Default::default(),
-            search_lock,
             apply_lock: Default::default(),
             status_lock: Default::default(),
-            observation_lock: Default::default(),
-            snapshot_lock: Default::default(),
             distribution_orders: Default::default(),
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),
-            compute_limit: ComputeLimit::new(),
             report_limit: ComputeLimit::new(),
-            monitoring: Monitoring::new(&data, &extras.authorities),
-            overview: Default::default(),
             live: Default::default(),
             logins: Default::default(),
             discovery: Default::default(),
             evaluation_lock: Default::default(),
-            extras,
             templates,
             last_leader_contact: Default::default(),
-            shutdown_signal,
         };
         let app = Arc::new(app);
         let runtimes = if keyring.is_some() { Runtimes::start() } else { Ok(Runtimes::shared()) };
         let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
-        Relay::start(&app, own_http(), &mut tasks, &runtimes);
+        app.relay.start(own_http(), &mut tasks, &runtimes);
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
         let listener =
             tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe())).id();
@@ -263,13 +269,16 @@ impl Server {
         tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
         tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
-        tasks.spawn_on(monitoring::run(Arc::clone(&app)), &runtimes.control);
+        tasks.spawn_on(monitoring::run(monitoring), &runtimes.control);
         if let Some(chrony) = app.extras.chrony {
             tasks.spawn_on(clock.report_error(chrony, Arc::clone(&group)), &runtimes.control);
         }
-        tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
-        tasks.spawn(crate::backups::run(Arc::clone(&app), data.clone()));
-        tasks.spawn_on(crate::backups::retention::run(Arc::clone(&app), data.clone()), &runtimes.bulk);
+        tasks.spawn_on(crate::acme::run(Arc::clone(&context)), &runtimes.control);
+        tasks.spawn(crate::backups::run(Arc::clone(&context), data.clone()));
+        tasks.spawn_on(
+            crate::backups::retention::run(context, Arc::clone(&app.backup_targets), data.clone()),
+            &runtimes.bulk,
+        );
         tasks.spawn(announce_address(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();

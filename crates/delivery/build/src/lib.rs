@@ -6,7 +6,6 @@
 mod images;
 pub mod packages;
 mod pipeline;
-pub mod pool_image;
 pub mod symlinks;
 
 pub use images::{BuildSecrets, ImagePins, mounted_secrets, redact, remove_image_settings};

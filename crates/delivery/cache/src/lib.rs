@@ -23,7 +23,6 @@ mod server;
 mod signature;
 mod store;
 mod store_path;
-mod tls;
 mod verifier;
 
 pub use cache_info::CacheInfo;
@@ -37,4 +36,3 @@ pub use server::{Cache, Closures, Limits, Security, Server};
 pub use signature::{InvalidKey, PublicKey, SecretKey, Signature};
 pub use store::{Nix, NixStore, QueryError};
 pub use store_path::{InvalidStorePath, PathHash, StoreDir, StorePath};
-pub use tls::{InvalidCertificate, certificate_config, public_config};

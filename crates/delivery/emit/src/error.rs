@@ -1,4 +1,4 @@
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_spec::template::TemplateError;
 use icefield_spec::{InvalidAttributePath, InvalidReference, Name, SecretName, ServiceName, ServiceRef};
 

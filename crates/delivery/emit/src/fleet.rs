@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_plan::{Endpoint, NodeConfig, PlannedReplica, endpoints_in};
 use icefield_spec::template::Renderer;
 use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};

@@ -2,7 +2,7 @@
 
 use icefield_api::{DisruptionWait, DrainOutcome, DrainReport, DrainedReplica, PinReason};
 use icefield_command::format::count;
-use icefield_placement::Exclusion;
+use icefield_plan::Exclusion;
 use icefield_spec::Name;
 
 /// The maximum number of remaining replicas that are named while a drain is followed.

@@ -11,5 +11,6 @@ mod known_cluster;
 pub mod kubernetes;
 #[cfg(target_os = "linux")]
 pub mod local;
+pub mod pool_image;
 pub mod ssh_keys;
 pub mod upgrade;

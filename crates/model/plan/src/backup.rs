@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_placement::ReplicaId;
+use crate::ReplicaId;
 use icefield_spec::{Dump, Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_placement::{Assignment, Placement, ReplicaId};
+use crate::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
 use crate::{Endpoint, NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};

@@ -1,4 +1,4 @@
-use icefield_placement::ReplicaId;
+use crate::ReplicaId;
 use icefield_spec::{Name, StorePath};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_placement::Placement;
+use crate::Placement;
 use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,14 +6,19 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
 mod backup;
+mod change;
 mod compile;
 mod diff;
 mod endpoints;
+mod explanation;
 mod generation;
 mod generation_number;
+mod incarnation;
 mod mesh;
 mod network;
 mod node_config;
+mod placement;
+mod replica;
 mod volume;
 mod volume_owner;
 
@@ -21,12 +26,14 @@ pub use backup::{
     BackupAction, BackupTask, BackupTaskId, InvalidBackupId, PlannedBackups, PlannedDump, RepositoryAccess,
     RepositoryId, RepositoryLocation, SnapshotId,
 };
+pub use change::{Change, ChangeKind};
 pub use compile::{Fleet, compile, node_config, units_of};
 pub use diff::{ConfigDiff, ReplicaChange, diff};
 pub use endpoints::{Endpoint, endpoints, endpoints_in};
+pub use explanation::{Alternative, Exclusion, Explanation, RuleKind, ScorePart};
 pub use generation::Generation;
 pub use generation_number::GenerationNumber;
-pub use icefield_placement::ReplicaId;
+pub use incarnation::Incarnation;
 pub use mesh::PlannedMesh;
 pub use network::{
     InvalidWireguardKey, NetworkNode, NetworkReplica, NetworkService, NodeLink, NodeNetwork, Peer, PeerPath,
@@ -35,5 +42,7 @@ pub use network::{
 pub use node_config::{
     NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit, SecretVersions,
 };
+pub use placement::{Assignment, Placement};
+pub use replica::{InvalidReplica, ReplicaId};
 pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};
 pub use volume_owner::{InvalidVolumeOwner, VolumeOwner};

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use icefield_placement::ReplicaId;
+use crate::ReplicaId;
 use icefield_spec::{
     ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, RebootPolicy, Revision, SecretName,
     SecretVersion, ServiceName, ServiceRef, Size, StorePath, Timestamp, Unit,

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_placement::ReplicaId;
+use crate::ReplicaId;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Unit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

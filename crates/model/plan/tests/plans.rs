@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::{Assignment, Placement, ReplicaId};
+use icefield_plan::{Assignment, Placement, ReplicaId};
 use icefield_plan::{
     Epoch, Fleet, Generation, GenerationNumber, NodeConfig, PlannedSystem, PlannedVolume, ReplicaChange, VolumeId,
     compile, diff, endpoints, endpoints_in, node_config, units_of,

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     BackupPolicy, Base, ClusterNetwork, FleetNode, Ingress, Job, LogSink, Machine, Mesh, Millis, Name, Node, Objective,
     Policy, Pool, Problem, Problems, PushPolicy, Quota, Revision, SecretName, Service, ServiceName, StackName,
-    Telemetry,
+    StorePath, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.
@@ -83,6 +83,16 @@ impl Spec {
     pub fn units(&self) -> impl Iterator<Item = (&ServiceName, &crate::Unit)> {
         let services = self.services.iter().map(|(name, service)| (name, &service.unit));
         services.chain(self.jobs.iter().map(|(name, job)| (name, &job.unit)))
+    }
+
+    /// Returns the packages of all services and jobs.
+    pub fn packages(&self) -> BTreeSet<&StorePath> {
+        self.package_uses().map(|(_, path)| path).collect()
+    }
+
+    /// Returns the packages, each with the service or job that uses it.
+    pub fn package_uses(&self) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
+        self.units().flat_map(|(name, unit)| unit.run.stored_packages().map(move |path| (name, path)))
     }
 
     /// Returns the secrets that the cluster is to generate: the service or job that asks, its namespace, and the secret's name.

@@ -10,11 +10,11 @@ use icefield_runtime::time::unix_time;
 use icefield_spec::{DemandReport, Millis, ServiceName, Timestamp};
 use rustix::fs::inotify;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::agent_loop::AgentEvent;
 use crate::mesh::read_from_proxy;
+use crate::outbox::Outbox;
 
 /// The interval at which the reports are read if inotify is unavailable.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,10 +30,7 @@ pub(crate) struct DemandSource {
 }
 
 /// Sends the services with recent requests to the agent's loop, whenever they change.
-pub(crate) async fn watch_demand(
-    mut sources: watch::Receiver<Vec<DemandSource>>,
-    events: mpsc::UnboundedSender<AgentEvent>,
-) {
+pub(crate) async fn watch_demand(mut sources: watch::Receiver<Vec<DemandSource>>, events: Outbox<Vec<ServiceName>>) {
     let mut expiries = BTreeMap::new();
     let mut sent: Vec<ServiceName> = Vec::new();
     loop {
@@ -44,7 +41,7 @@ pub(crate) async fn watch_demand(
             update_expiries(&mut expiries, &current, unix_time());
             if !expiries.keys().eq(&sent) {
                 sent = expiries.keys().cloned().collect();
-                AgentEvent::DemandChanged(sent.clone()).send_to(&events);
+                events.send(sent.clone());
             }
             tokio::select! {
                 changed = sources.changed() => match changed {

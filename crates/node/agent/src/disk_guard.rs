@@ -17,10 +17,10 @@ use icefield_plan::{ReplicaId, VolumeId};
 use icefield_runtime::data::{DataDir, reserved_bytes};
 use icefield_runtime::driver::EphemeralStorage;
 use icefield_spec::{Bytes, Revision};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::volumes::MEASURE_TIMEOUT;
 
 /// The assumed maximum write rate, in bytes per second. The less space is free, the sooner it is checked again.
@@ -325,7 +325,7 @@ fn largest(mut amounts: Vec<(u64, &Place)>, limit: u64, target: u64) -> Vec<Plac
 pub(crate) async fn guard_disks(
     dirs: DataDir,
     mut writers: watch::Receiver<BTreeMap<Place, Writer>>,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<DiskVerdict>,
 ) -> Option<()> {
     let mut state = (DiskGuard::default(), DiskVerdict::default());
     let mut due = Instant::now();
@@ -343,7 +343,7 @@ pub(crate) async fn guard_disks(
             let measure = move || {
                 state.0.measure(&dirs, |verdict| {
                     if std::mem::replace(&mut state.1, verdict) != state.1 {
-                        AgentEvent::DisksMeasured(state.1.clone()).send_to(&events);
+                        events.send(state.1.clone());
                     }
                 });
                 state

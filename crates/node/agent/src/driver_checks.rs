@@ -11,10 +11,10 @@ use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::{Driver, DriverHost, Drivers};
 use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Cpu};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The programs that operators compare between nodes.
 const TOOLS: [&str; 10] = [
@@ -83,7 +83,7 @@ pub(crate) async fn check_drivers(
     drivers: Arc<Drivers>,
     groups: Cgroups,
     requests: Arc<Notify>,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<DriverResults>,
 ) {
     let mut info = DriverResults::initial(&drivers, true).info;
     let file = results_file(&drivers);
@@ -111,7 +111,7 @@ pub(crate) async fn check_drivers(
             // Containers must not wait for a slow check of virtual machines.
             if was_pending {
                 let partial = DriverResults { info: info.clone(), began: Uptime::START, is_final: false };
-                AgentEvent::DriversChecked(partial).send_to(&events);
+                events.send(partial);
             }
         }
         info.tools.clear();
@@ -122,9 +122,7 @@ pub(crate) async fn check_drivers(
             .inspect_err(|error| tracing::warn!(%error, "cannot record the driver checks"));
         let last = RETRY_DELAYS.len() - 1;
         let results = DriverResults { info: info.clone(), began, is_final: retries >= last };
-        if events.send(AgentEvent::DriversChecked(results)).is_err() {
-            return;
-        }
+        events.send(results);
         let deleted = async {
             while file.exists() {
                 sleep(POLL_INTERVAL).await;

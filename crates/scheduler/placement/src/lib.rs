@@ -86,12 +86,9 @@
 
 mod demand;
 mod engine;
-mod explanation;
 mod host;
 mod objective;
 mod outcome;
-mod placement;
-mod replica;
 mod rules;
 mod usage;
 
@@ -106,10 +103,11 @@ mod fleet;
 
 pub use demand::Demand;
 pub use engine::{Cost, Effort, Engine, Improvement, Progress, SolverResult};
-pub use explanation::{Alternative, Exclusion, Explanation, RuleKind, ScorePart};
 pub use host::{Host, Schedulability};
 pub use icefield_optimizer::{Annealing, Solver};
+pub use icefield_plan::{
+    Alternative, Assignment, Change, ChangeKind, Exclusion, Explanation, InvalidReplica, Placement, ReplicaId,
+    RuleKind, ScorePart,
+};
 pub use objective::{Balance, Distances, Moves, Objective, Weight};
-pub use outcome::{Change, ChangeKind, Solution, Unplaced};
-pub use placement::{Assignment, Placement};
-pub use replica::{InvalidReplica, ReplicaId};
+pub use outcome::{Solution, Unplaced};

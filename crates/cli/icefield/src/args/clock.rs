@@ -7,10 +7,10 @@ use icefield_emit::CHRONY_SOCKET;
 
 /// The address of the local chronyd.
 #[derive(Debug, Args)]
-pub struct ChronyArgs {
+pub(crate) struct ChronyArgs {
     /// The address of chronyd's command port, used to read the clock error
     #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = CHRONY_ADDRESS, help_heading = "Clock")]
-    pub chrony: SocketAddr,
+    pub(crate) chrony: SocketAddr,
 }
 
 /// The options of an agent for its machine's clock.

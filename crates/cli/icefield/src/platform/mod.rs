@@ -25,8 +25,6 @@ pub(crate) use self::task::Delegation;
 pub use self::task::{CompileTask, DeployTask, RebalanceTask, Task, run_forwarded};
 use crate::args::SourceArgs;
 use crate::args::build::{BuildArgs, build_closures};
-#[cfg(feature = "linux")]
-pub use crate::args::clock::ChronyArgs;
 pub use crate::args::solver::SolverArg;
 pub use crate::commands::apply::ProgressView;
 use crate::commands::apply::{ROLLOUT_COMPLETE, confirmed, follow_progress};

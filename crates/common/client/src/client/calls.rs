@@ -24,9 +24,9 @@ use icefield_api::{
     Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunRequest, JobRunResponse, Jobs,
     JoinRequest, JoinResponse, NodeAction, NodeHistory, NodeStatus, NoteRequest, NoteResponse, PastGeneration,
     PlanReport, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RolloutAction,
-    RolloutHistory, RolloutResponse, RouteList, ScaleRequest, ScaleResponse, ServerMove, Servers, ServiceEndpoints,
-    ServiceExplanation, Status, Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease,
-    VolumeRemoval, Volumes,
+    RolloutHistory, RolloutResponse, RouteList, ScaleRequest, ScaleResponse, ServerMove, Servers, ServiceExplanation,
+    Status, Usage, VolumeChoice, VolumeMovePreview, VolumeMoveRequest, VolumeOwner, VolumeRelease, VolumeRemoval,
+    Volumes,
 };
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Name, ServiceName, Spec};

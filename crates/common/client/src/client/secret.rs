@@ -36,7 +36,7 @@ impl Client {
         self.send_json(call.query("force", force).query_if("namespace", namespace)).await
     }
 
-    /// Like [`Self::node_secrets`], but only for the given versions.
+    /// Returns the given versions of the secrets that a node needs.
     pub async fn some_node_secrets(
         &self,
         node: &Name,

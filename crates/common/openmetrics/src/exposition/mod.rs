@@ -7,7 +7,7 @@ mod node;
 use std::fmt;
 
 use icefield_api::ProcessCounters;
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_spec::{ReplicaIndex, ServiceName};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};

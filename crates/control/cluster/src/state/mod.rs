@@ -69,7 +69,6 @@ pub use services::sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub(crate) use specs::apply::declares_same_nodes;
 pub use specs::closures::CachedClosure;
 pub use specs::history::RetainedSpecs;
-pub use specs::packages::{package_uses, packages_of};
 pub use specs::precondition::{ExpectedState, Outdated, ago};
 pub use specs::releases::RetainedReleases;
 pub use truncated_list::TruncatedList;

@@ -15,8 +15,7 @@ use instant_acme::{Account, BodyWrapper, BytesResponse, HttpClient, NewAccount};
 use tokio::sync::Mutex;
 
 use super::{AcmeError, record};
-use crate::http::App;
-use crate::monitoring::{ExternalClients, ExternalError, secret};
+use crate::context::{Context, ExternalClients, ExternalError, secret};
 
 /// The largest response of a CA, in bytes. A chain of certificates has about 4 KiB.
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
@@ -27,16 +26,16 @@ pub(super) struct AcmeAccounts(Mutex<()>);
 
 impl AcmeAccounts {
     /// Returns the account for a CA and a contact address, and registers one if there is none.
-    pub(super) async fn get(&self, app: &App, acme: &Acme) -> Result<Account, AcmeError> {
+    pub(super) async fn get(&self, context: &Context, acme: &Acme) -> Result<Account, AcmeError> {
         let name = SecretName::new(Acme::SECRET).map_err(ExternalError::other)?;
         let key = format!("{} {}", acme.directory, acme.email);
         // New clients read the CA bundle again, so a private CA's root needs no restart.
-        let transport = Transport(Arc::new(ExternalClients::new(&app.extras.authorities)));
+        let transport = Transport(Arc::new(ExternalClients::new(&context.extras.authorities)));
         let builder = Account::builder_with_http(Box::new(transport));
         let guard = self.0.lock().await;
         let mut accounts: BTreeMap<String, serde_json::Value> = BTreeMap::new();
-        if app.group.state().await.secrets.newest(&SecretId { namespace: None, name: name.clone() }).is_some() {
-            accounts = serde_json::from_slice(secret(app, &name).await?.reveal()).unwrap_or_default();
+        if context.group.state().await.secrets.newest(&SecretId { namespace: None, name: name.clone() }).is_some() {
+            accounts = serde_json::from_slice(secret(context, &name).await?.reveal()).unwrap_or_default();
         }
         if let Some(credentials) = accounts.get(&key).and_then(|json| serde_json::from_str(&json.to_string()).ok()) {
             drop(guard);
@@ -46,7 +45,7 @@ impl AcmeAccounts {
         let wanted = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
         let (account, credentials) = builder.create(&wanted, acme.directory.clone(), None).await?;
         accounts.insert(key, serde_json::to_value(credentials)?);
-        record::store(app, &name, &accounts).await?;
+        record::store(context, &name, &accounts).await?;
         Ok(account)
     }
 }

@@ -13,8 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::account::AcmeAccounts;
 use super::plan::WantedCertificate;
 use super::{AcmeError, record};
-use crate::http::App;
-use crate::monitoring::ExternalError;
+use crate::context::{Context, ExternalError};
 
 /// The maximum wait for each of a CA's decisions.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
@@ -28,13 +27,13 @@ const MAX_CHECKED: usize = 16;
 
 /// Orders a certificate. Returns its chain and key as PEM.
 pub(super) async fn obtain(
-    app: &App,
+    context: &Context,
     accounts: &AcmeAccounts,
     wanted: &WantedCertificate,
 ) -> Result<String, AcmeError> {
     let replicas =
-        timeout(GATEWAY_TIMEOUT, replica_urls(app, &wanted.gateway)).await.map_err(|_| AcmeError::NoReplica)?;
-    let account = accounts.get(app, &wanted.acme).await?;
+        timeout(GATEWAY_TIMEOUT, replica_urls(context, &wanted.gateway)).await.map_err(|_| AcmeError::NoReplica)?;
+    let account = accounts.get(context, &wanted.acme).await?;
     let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(wanted.name().into())])).await?;
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("returned no authorization"))??;
@@ -54,9 +53,9 @@ pub(super) async fn obtain(
         };
         let mut record = wanted.record.clone();
         record.host.challenge = Some(pending.clone());
-        record::store(app, &wanted.secret, &record).await?;
+        record::store(context, &wanted.secret, &record).await?;
         // CAs validate only once, and limit the failures.
-        join_all(replicas.iter().map(|url| wait_until_served(app, url, &pending))).await;
+        join_all(replicas.iter().map(|url| wait_until_served(context, url, &pending))).await;
         challenge.set_ready().await?;
     }
     wait_for_validation(&mut order).await?;
@@ -66,10 +65,10 @@ pub(super) async fn obtain(
 }
 
 /// Waits until the gateway has healthy replicas, and returns their HTTP origins.
-async fn replica_urls(app: &App, gateway: &ServiceName) -> Vec<String> {
+async fn replica_urls(context: &Context, gateway: &ServiceName) -> Vec<String> {
     loop {
-        let state = app.group.state().await;
-        let endpoints = app.leader_state.inspect(|seen| view::endpoints(&state, seen, gateway).endpoints).await;
+        let state = context.group.state().await;
+        let endpoints = context.leader_state.inspect(|seen| view::endpoints(&state, seen, gateway).endpoints).await;
         let mut urls = Vec::new();
         for endpoint in endpoints.unwrap_or_default().into_iter().take(MAX_CHECKED) {
             let host =
@@ -84,11 +83,11 @@ async fn replica_urls(app: &App, gateway: &ServiceName) -> Vec<String> {
 }
 
 /// Waits until a replica has a challenge. It serves both kinds at once, so HTTP also tells about TLS-ALPN-01.
-async fn wait_until_served(app: &App, origin: &str, challenge: &PendingChallenge) {
+async fn wait_until_served(context: &Context, origin: &str, challenge: &PendingChallenge) {
     let start = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
-        let limit = match is_served(app, origin, challenge).await {
+        let limit = match is_served(context, origin, challenge).await {
             Ok(true) => return,
             Ok(false) => GATEWAY_TIMEOUT,
             Err(_) => UNREACHABLE_GRACE,
@@ -99,9 +98,9 @@ async fn wait_until_served(app: &App, origin: &str, challenge: &PendingChallenge
     }
 }
 
-async fn is_served(app: &App, origin: &str, challenge: &PendingChallenge) -> Result<bool, ExternalError> {
+async fn is_served(context: &Context, origin: &str, challenge: &PendingChallenge) -> Result<bool, ExternalError> {
     let url = format!("{origin}/.well-known/acme-challenge/{}", challenge.token);
-    let response = send_untrusted(app.monitoring.outside.request(Method::GET, &url).await?).await?;
+    let response = send_untrusted(context.outside.request(Method::GET, &url).await?).await?;
     Ok(read_body(response, 1 << 10).await? == challenge.key_authorization)
 }
 

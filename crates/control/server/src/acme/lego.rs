@@ -14,8 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::plan::WantedCertificate;
-use crate::http::App;
-use crate::monitoring::{ExternalError, secret};
+use crate::context::{Context, ExternalError, secret};
 
 /// The maximum number of concurrent processes for the operator's names.
 const OPERATOR_SLOTS: usize = 2;
@@ -52,7 +51,7 @@ impl Lego {
     /// Orders a certificate. Returns its chain and key as PEM.
     pub(super) async fn obtain(
         &self,
-        app: &App,
+        context: &Context,
         wanted: &WantedCertificate,
         dns: &DnsProvider,
     ) -> Result<String, LegoError> {
@@ -61,7 +60,7 @@ impl Lego {
         let hash = Revision::of(host.trim_start_matches("*.")).to_u32() as usize;
         let slot = if wanted.team.is_some() { OPERATOR_SLOTS + hash % TEAM_SLOTS } else { hash % OPERATOR_SLOTS };
         let _guard = self.0[slot].lock().await;
-        let directory = app.monitoring.data.join(format!("lego/{slot}"));
+        let directory = context.data.join(format!("lego/{slot}"));
         let certificates = directory.join("certificates");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&certificates).await?;
         fs::remove_dir_all(&certificates).await?;
@@ -73,15 +72,20 @@ impl Lego {
         let request = parameters.serialize_request(&key)?.pem()?;
         fs::write(directory.join("request.pem"), request).await?;
 
-        timeout(TIMEOUT, run(app, wanted, dns, &directory)).await.map_err(|_| LegoError::Timeout)??;
+        timeout(TIMEOUT, run(context, wanted, dns, &directory)).await.map_err(|_| LegoError::Timeout)??;
         Ok(format!("{}\n{}", read_chain(&certificates).await?.trim_end(), key.serialize_pem()))
     }
 }
 
-async fn run(app: &App, wanted: &WantedCertificate, dns: &DnsProvider, directory: &Path) -> Result<(), LegoError> {
+async fn run(
+    context: &Context,
+    wanted: &WantedCertificate,
+    dns: &DnsProvider,
+    directory: &Path,
+) -> Result<(), LegoError> {
     let mut credentials = BTreeMap::new();
     for (variable, name) in &dns.secret_env {
-        let value = secret(app, name).await?;
+        let value = secret(context, name).await?;
         let text = value.text().ok_or_else(|| ExternalError::Secret(name.clone()))?;
         credentials.insert(variable, text.trim().to_owned());
     }
@@ -103,7 +107,7 @@ async fn run(app: &App, wanted: &WantedCertificate, dns: &DnsProvider, directory
     } else {
         lego.arg("run").args(options);
     }
-    lego.envs(&dns.env).envs(&credentials).env("SSL_CERT_FILE", std::path::absolute(&app.extras.authorities)?);
+    lego.envs(&dns.env).envs(&credentials).env("SSL_CERT_FILE", std::path::absolute(&context.extras.authorities)?);
     // A CNAME in a team's zone could point to any TXT record of the operator, which lego would replace and then delete.
     if wanted.team.is_some() {
         lego.env("LEGO_DISABLE_CNAME_SUPPORT", "true");

@@ -29,8 +29,8 @@ use self::budget::OrderBudgets;
 use self::order::CertificateIssuer;
 use self::plan::{CertificatePlan, WantedCertificate};
 pub(crate) use self::status::certificate_statuses;
-use crate::http::{ApiError, App};
-use crate::monitoring::{ExternalError, set_findings};
+use crate::context::{Context, ExternalError, set_findings};
+use crate::error::ApiError;
 
 /// The minimum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
@@ -84,21 +84,21 @@ struct OrderScheduler {
 
 /// Manages certificates whenever this server is the leader, until cancelled.
 #[tracing::instrument(name = "acme", skip_all)]
-pub(crate) async fn run(app: Arc<App>) {
-    let mut leader = app.group.leader();
+pub(crate) async fn run(context: Arc<Context>) {
+    let mut leader = context.group.leader();
     while let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) {
         tokio::select! {
             _ = leader.wait_for(|leader| *leader != term) => {}
-            () = run_as_leader(&app) => {}
+            () = run_as_leader(&context) => {}
         }
     }
     // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
-async fn run_as_leader(app: &Arc<App>) {
+async fn run_as_leader(context: &Arc<Context>) {
     let mut scheduler = OrderScheduler {
-        issuer: Arc::new(CertificateIssuer::new(Arc::clone(app))),
+        issuer: Arc::new(CertificateIssuer::new(Arc::clone(context))),
         tasks: JoinSet::new(),
         running: BTreeMap::new(),
         budgets: OrderBudgets::default(),
@@ -108,12 +108,12 @@ async fn run_as_leader(app: &Arc<App>) {
         // This comes first, so that the state has the results of all orders that count as finished.
         while scheduler.tasks.try_join_next().is_some() {}
         scheduler.running.retain(|_, (_, task)| !task.is_finished());
-        let Ok(state) = app.state().await else { continue };
+        let Ok(state) = context.state().await else { continue };
         let spec = state.spec_unless_standby().cloned();
         let secrets = Arc::clone(&state.secrets);
-        let next_pass = scheduler.pass(app, state).await;
-        while app.clock.now() < next_pass && scheduler.tasks.try_join_next().is_none() {
-            let state = app.group.state().await;
+        let next_pass = scheduler.pass(context, state).await;
+        while context.clock.now() < next_pass && scheduler.tasks.try_join_next().is_none() {
+            let state = context.group.state().await;
             let is_same_spec = state.spec_unless_standby().map(Arc::as_ptr) == spec.as_ref().map(Arc::as_ptr);
             if !is_same_spec || !Arc::ptr_eq(&state.secrets, &secrets) {
                 break;
@@ -125,10 +125,10 @@ async fn run_as_leader(app: &Arc<App>) {
 
 impl OrderScheduler {
     /// Starts the orders that are due, deletes obsolete records and reports conditions. Returns the time of the next pass.
-    async fn pass(&mut self, app: &Arc<App>, state: Arc<State>) -> Timestamp {
-        let now = app.clock.now();
+    async fn pass(&mut self, context: &Arc<Context>, state: Arc<State>) -> Timestamp {
+        let now = context.clock.now();
         let mut next_pass = now + RESYNC_INTERVAL;
-        let reader = Arc::clone(app);
+        let reader = Arc::clone(context);
         let plan = blocking(move || CertificatePlan::of(&state, &record::load_all(&reader, &state)?, now)).await;
         let Ok(Some(plan)) = plan else { return next_pass };
         let mut conditions: Vec<Condition> = plan.wanted.iter().flat_map(|wanted| wanted.conditions(now)).collect();
@@ -156,7 +156,7 @@ impl OrderScheduler {
         }
         for secret in plan.obsolete {
             if !self.running.contains_key(&secret)
-                && let Err(error) = record::remove(app, secret).await
+                && let Err(error) = record::remove(context, secret).await
             {
                 tracing::warn!(%error, "cannot delete an unused certificate");
             }
@@ -164,7 +164,7 @@ impl OrderScheduler {
         conditions.extend(self.issuer.storage_condition());
         // The status keeps the first condition of each kind and subject.
         conditions.sort_by_key(|condition| std::cmp::Reverse(condition.severity));
-        set_findings(app, FindingSource::Acme, conditions).await;
+        set_findings(context, FindingSource::Acme, conditions).await;
         next_pass
     }
 

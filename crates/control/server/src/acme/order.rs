@@ -13,14 +13,13 @@ use super::lego::Lego;
 use super::plan::WantedCertificate;
 use super::record::{self, CertificateRecord, Issuance, OrderFailure};
 use super::{AcmeError, challenge};
-use crate::http::App;
-use crate::monitoring::add_event;
+use crate::context::{Context, add_event};
 
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The state that concurrent orders share.
 pub(super) struct CertificateIssuer {
-    app: Arc<App>,
+    context: Arc<Context>,
     accounts: AcmeAccounts,
     lego: Lego,
     /// The error of the last write of a result.
@@ -28,15 +27,15 @@ pub(super) struct CertificateIssuer {
 }
 
 impl CertificateIssuer {
-    pub(super) fn new(app: Arc<App>) -> Self {
-        Self { app, accounts: AcmeAccounts::default(), lego: Lego::default(), storage_error: Mutex::default() }
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { context, accounts: AcmeAccounts::default(), lego: Lego::default(), storage_error: Mutex::default() }
     }
 
     /// Orders a certificate, and stores it or the failure.
     pub(super) async fn order(self: Arc<Self>, wanted: WantedCertificate) {
         let name = wanted.name();
         let (pem, dns_error) = self.obtain(&wanted).await;
-        let now = self.app.clock.now();
+        let now = self.context.clock.now();
         let mut record = wanted.record.clone();
         record.host.challenge = None;
         let previous = record.failure.take().filter(|failure| failure.inputs == wanted.inputs);
@@ -62,14 +61,14 @@ impl CertificateIssuer {
             }
         };
         self.store(&wanted.secret, &record).await;
-        add_event(&self.app, EventKind::Trust, format!("service {}", wanted.gateway), message).await;
+        add_event(&self.context, EventKind::Trust, format!("service {}", wanted.gateway), message).await;
     }
 
     /// Returns the chain and key as PEM, and the error of lego if it has failed.
     async fn obtain(&self, wanted: &WantedCertificate) -> (Result<String, AcmeError>, Option<Line>) {
         let mut dns_error = None;
         if let Some(dns) = wanted.acme.dns() {
-            match self.lego.obtain(&self.app, wanted, dns).await {
+            match self.lego.obtain(&self.context, wanted, dns).await {
                 Ok(pem) => return (Ok(pem), None),
                 Err(error) => dns_error = Some(Line::from(error.to_string())),
             }
@@ -78,12 +77,12 @@ impl CertificateIssuer {
                 return (Err(AcmeError::Dns), dns_error);
             }
         }
-        (Box::pin(challenge::obtain(&self.app, &self.accounts, wanted)).await, dns_error)
+        (Box::pin(challenge::obtain(&self.context, &self.accounts, wanted)).await, dns_error)
     }
 
     /// Retries until the record is stored. Giving up would repeat the order without any backoff.
     async fn store(&self, secret: &SecretName, record: &CertificateRecord) {
-        while let Err(error) = record::store(&self.app, secret, record).await {
+        while let Err(error) = record::store(&self.context, secret, record).await {
             *self.storage_error.lock() = Some(error.to_string());
             sleep(STORE_RETRY_DELAY).await;
         }

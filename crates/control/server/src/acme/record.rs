@@ -10,7 +10,8 @@ use icefield_spec::{Acme, AcmeHost, Millis, Revision, SecretName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::AcmeError;
-use crate::http::{ApiError, App, set_own_secret};
+use crate::context::{Context, set_own_secret};
+use crate::error::ApiError;
 
 /// The first retry delay. It doubles, which stays within Let's Encrypt's limit: five failures, and then one in twelve minutes.
 const MIN_BACKOFF: Millis = Millis::new(60_000);
@@ -84,18 +85,18 @@ impl OrderFailure {
 }
 
 /// Returns the records of all gateways by their secrets; `None` if this server cannot decrypt them.
-pub(super) fn load_all(app: &App, state: &State) -> Option<BTreeMap<SecretName, CertificateRecord>> {
+pub(super) fn load_all(context: &Context, state: &State) -> Option<BTreeMap<SecretName, CertificateRecord>> {
     let secrets = state.secrets.with_prefix(&format!("{}-", Acme::SECRET));
-    load(app, state, secrets.into_iter().map(|id| id.name.clone()).collect())
+    load(context, state, secrets.into_iter().map(|id| id.name.clone()).collect())
 }
 
 /// Returns the records in those of `secrets` that exist; `None` if this server cannot decrypt them.
 pub(super) fn load(
-    app: &App,
+    context: &Context,
     state: &State,
     secrets: BTreeSet<SecretName>,
 ) -> Option<BTreeMap<SecretName, CertificateRecord>> {
-    let key = app.vault.cluster_key(state).ok()?;
+    let key = context.vault.cluster_key(state).ok()?;
     let decrypt = |name: SecretName| {
         let id = SecretId { namespace: None, name };
         let value = key.as_ref()?.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
@@ -104,13 +105,13 @@ pub(super) fn load(
     Some(secrets.into_iter().filter_map(decrypt).collect())
 }
 
-pub(super) async fn store(app: &App, secret: &SecretName, value: &impl Serialize) -> Result<(), AcmeError> {
+pub(super) async fn store(context: &Context, secret: &SecretName, value: &impl Serialize) -> Result<(), AcmeError> {
     let value = SecretValue::from(serde_json::to_vec(value)?);
-    Ok(set_own_secret(app, secret.clone(), &value, "acme").await?)
+    Ok(set_own_secret(context, secret.clone(), &value, "acme").await?)
 }
 
-pub(super) async fn remove(app: &App, secret: SecretName) -> Result<(), AcmeError> {
+pub(super) async fn remove(context: &Context, secret: SecretName) -> Result<(), AcmeError> {
     let step = SecretStep::Remove { id: SecretId { namespace: None, name: secret }, force: true };
-    app.group.propose(Command::Secret { at: app.clock.now(), step }).await.map_err(ApiError::from)?;
+    context.group.propose(Command::Secret { at: context.clock.now(), step }).await.map_err(ApiError::from)?;
     Ok(())
 }

@@ -9,12 +9,11 @@ use icefield_spec::{Acme, Gateway, GatewayTls, ServiceName, Timestamp};
 
 use super::plan::certificate_names;
 use super::record;
-use crate::http::App;
-use crate::monitoring::secret_certificates;
+use crate::context::{Context, secret_certificates};
 
 /// Returns the status of the `requested` host names of a gateway. It is empty without TLS, or if this server cannot decrypt secrets.
 pub(crate) fn certificate_statuses(
-    app: &App,
+    context: &Context,
     state: &State,
     name: &ServiceName,
     gateway: &Gateway,
@@ -27,12 +26,12 @@ pub(crate) fn certificate_statuses(
             hosts.map(|host| (host.into(), CertificateState::SelfSigned.into())).collect()
         }
         Some(GatewayTls::Secrets { .. }) => {
-            let Ok(Some(key)) = app.vault.cluster_key(state) else { return BTreeMap::new() };
+            let Ok(Some(key)) = context.vault.cluster_key(state) else { return BTreeMap::new() };
             let secrets = secret_certificates(state, &key, name, gateway);
             let sites: Vec<_> = secrets.iter().filter_map(|(_, pem)| SiteCertificate::from_pem(pem).ok()).collect();
-            hosts.map(|host| (host.into(), from_secrets(&sites, host, app.clock.now()))).collect()
+            hosts.map(|host| (host.into(), from_secrets(&sites, host, context.clock.now()))).collect()
         }
-        Some(GatewayTls::Acme(_)) => from_records(app, state, name, gateway, requested),
+        Some(GatewayTls::Acme(_)) => from_records(context, state, name, gateway, requested),
     }
 }
 
@@ -53,7 +52,7 @@ fn from_secrets(sites: &[SiteCertificate], host: &str, now: Timestamp) -> Certif
 }
 
 fn from_records(
-    app: &App,
+    context: &Context,
     state: &State,
     name: &ServiceName,
     gateway: &Gateway,
@@ -61,9 +60,9 @@ fn from_records(
 ) -> BTreeMap<String, CertificateStatus> {
     let names = requested.iter().map(String::as_str).flat_map(covering_names);
     let secrets = names.map(|host| Acme::secret_name(name, &host)).collect();
-    let Some(records) = record::load(app, state, secrets) else { return BTreeMap::new() };
+    let Some(records) = record::load(context, state, secrets) else { return BTreeMap::new() };
     let record = |host: &str| records.get(&Acme::secret_name(name, host));
-    let now = app.clock.now();
+    let now = context.clock.now();
     let status = |(host, wanted): (String, String)| {
         let covering = covering_names(&host).into_iter().filter_map(|name| record(&name)?.issued.as_ref());
         let served = covering.max_by_key(|issued| issued.expires);

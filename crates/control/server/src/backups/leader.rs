@@ -13,8 +13,7 @@ use icefield_spec::BackupTarget;
 use super::download::download;
 use super::{ClusterBackupError, PACKAGES, REPOSITORY, STATE, Scratch, blocking, remove};
 use crate::RestoreSecrets;
-use crate::http::App;
-use crate::http::handlers::recovery::credentials;
+use crate::context::{Context, credentials};
 
 /// The interval between two checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,8 +22,8 @@ pub(super) const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Takes and tests backups whenever this server is the leader, until cancelled. `data` is the server's directory.
 #[tracing::instrument(name = "cluster_backup", skip_all)]
-pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
-    let mut leader = app.group.leader();
+pub(crate) async fn run(context: Arc<Context>, data: PathBuf) {
+    let mut leader = context.group.leader();
     // restic runs in another working directory.
     let directory = std::path::absolute(&data).unwrap_or(data).join("backup.tmp");
     loop {
@@ -35,45 +34,50 @@ pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
         };
         tokio::select! {
             _ = leader.wait_for(|leader| *leader != term) => {}
-            () = run_as_leader(&app, &scratch.0) => {}
+            () = run_as_leader(&context, &scratch.0) => {}
         }
     }
 }
 
-async fn run_as_leader(app: &App, scratch: &Path) {
+async fn run_as_leader(context: &Context, scratch: &Path) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let state = app.group.state().await;
+        let state = context.group.state().await;
         if state.cluster_backup.is_none() {
             remove(scratch);
             continue;
         }
-        let Some(step) = run_due(app, &state, scratch).await else { continue };
+        let Some(step) = run_due(context, &state, scratch).await else { continue };
         // Without this record the run is still due, and would be repeated at once.
-        while app.group.propose(Command::DisasterRecovery { at: app.clock.now(), step: step.clone() }).await.is_err() {
+        while context
+            .group
+            .propose(Command::DisasterRecovery { at: context.clock.now(), step: step.clone() })
+            .await
+            .is_err()
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Executes the run that is due, if any, and returns the step that records its outcome.
-async fn run_due(app: &App, state: &State, scratch: &Path) -> Option<DisasterRecoveryStep> {
-    let run = state.due_cluster_backup(app.clock.now())?;
+async fn run_due(context: &Context, state: &State, scratch: &Path) -> Option<DisasterRecoveryStep> {
+    let run = state.due_cluster_backup(context.clock.now())?;
     let policy = state.spec.as_ref()?.backup.as_ref()?;
     let target = policy.target.as_ref()?;
     let latest = state.cluster_backup.as_ref()?.status.latest.as_ref();
     let ClusterBackupRun { kind, applies_retention, .. } = run;
     let mut snapshot = None;
     let outcome = async {
-        let repository = open(app, target, scratch).await?;
+        let repository = open(context, target, scratch).await?;
         if kind == ClusterBackupKind::Verify {
-            return verify(app, &repository, latest.ok_or(ClusterBackupError::NoSnapshots)?, scratch).await;
+            return verify(context, &repository, latest.ok_or(ClusterBackupError::NoSnapshots)?, scratch).await;
         }
         // A repository that has disappeared must raise an alert, and not be replaced by an empty one.
         if latest.is_none() {
             repository.init().await?;
         }
-        snapshot = Some(back_up(app, &repository, scratch).await?);
+        snapshot = Some(back_up(context, &repository, scratch).await?);
         if applies_retention {
             repository.apply_retention(&policy.keep).await?;
         }
@@ -87,20 +91,24 @@ async fn run_due(app: &App, state: &State, scratch: &Path) -> Option<DisasterRec
     Some(DisasterRecoveryStep::Finish { run, snapshot, error: outcome.err().map(|error| error.to_string().into()) })
 }
 
-async fn open(app: &App, target: &BackupTarget, scratch: &Path) -> Result<Repository, ClusterBackupError> {
-    let credentials = credentials(app, REPOSITORY, target, target.secret_names(), None).await;
+async fn open(context: &Context, target: &BackupTarget, scratch: &Path) -> Result<Repository, ClusterBackupError> {
+    let credentials = credentials(context, REPOSITORY, target, target.secret_names(), None).await;
     let credentials = credentials.map_err(|error| ClusterBackupError::Credentials(error.message().into()))?;
     let location = Location::of(target, REPOSITORY, &credentials.secrets)?;
     Ok(Repository::new(location, credentials.password, &scratch.join("restic")))
 }
 
-async fn back_up(app: &App, repository: &Repository, scratch: &Path) -> Result<ClusterSnapshot, ClusterBackupError> {
-    let time = app.clock.now();
-    let state = app.group.current_state().await?;
-    let packages = app.packages.gather(&state).await?;
+async fn back_up(
+    context: &Context,
+    repository: &Repository,
+    scratch: &Path,
+) -> Result<ClusterSnapshot, ClusterBackupError> {
+    let time = context.clock.now();
+    let state = context.group.current_state().await?;
+    let packages = context.packages.gather(&state).await?;
     // A lost package must not keep the state and the secrets from being backed up.
     let missing_packages = packages.missing.len() as u64;
-    let store = app.packages.packages().clone();
+    let store = context.packages.packages().clone();
     let staged = scratch.join("snapshot");
     let staged = blocking(move || {
         store.link_into(&staged.join(PACKAGES), &packages.present)?;
@@ -115,12 +123,12 @@ async fn back_up(app: &App, repository: &Repository, scratch: &Path) -> Result<C
 
 /// Restores `snapshot` into a temporary directory, by the same code as a real restore.
 async fn verify(
-    app: &App,
+    context: &Context,
     repository: &Repository,
     snapshot: &ClusterSnapshot,
     scratch: &Path,
 ) -> Result<(), ClusterBackupError> {
-    let key = app.vault.recovery_key(&*app.group.state().await);
+    let key = context.vault.recovery_key(&*context.group.state().await);
     let key = key.map_err(|error| ClusterBackupError::Credentials(error.to_string()))?;
     let data = Scratch::clear(scratch.join("restored"));
     let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.0.clone())?);
@@ -134,7 +142,7 @@ async fn verify(
     if let Some(package) = backup.corrupt_packages.pop() {
         return Err(ClusterBackupError::CorruptPackage(package));
     }
-    let me = Member::new(app.group.name(), app.api.clone());
+    let me = Member::new(context.group.name(), context.api.clone());
     blocking(move || {
         crate::restore(&disk, me, icefield_raft::new_group(), &backup.state, RestoreSecrets::Standby(&key))?;
         drop(data);

@@ -19,8 +19,8 @@ use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use super::leader::DISK_RESERVE_BYTES;
-use super::{Scratch, remove};
-use crate::http::App;
+use super::{Scratch, Targets, remove};
+use crate::context::Context;
 
 /// The interval between two looks at the tasks, and at the free disk space.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,55 +29,60 @@ const MAX_RUNNING: usize = 4;
 
 /// Applies the retention whenever this server is the leader, until cancelled. `data` is the server's directory.
 #[tracing::instrument(name = "retention", skip_all)]
-pub(crate) async fn run(app: Arc<App>, data: PathBuf) {
+pub(crate) async fn run(context: Arc<Context>, targets: Arc<Targets>, data: PathBuf) {
     // restic runs in another working directory.
     let scratch = Scratch::clear(std::path::absolute(&data).unwrap_or(data).join("retention.tmp"));
     let mut running: Vec<(Option<String>, JoinSet<()>)> = Vec::new();
     loop {
         sleep(POLL_INTERVAL).await;
         running.retain_mut(|(_, work)| work.try_join_next().is_none());
-        let state = app.group.state().await;
-        app.backup_targets.close_unused(&state);
-        for task in state.retention_tasks().into_iter().filter(|_| is_leader(&app)) {
+        let state = context.group.state().await;
+        targets.close_unused(&state);
+        for task in state.retention_tasks().into_iter().filter(|_| is_leader(&context)) {
             if running.len() < MAX_RUNNING && running.iter().all(|(team, _)| *team != task.team) {
                 let team = task.team.clone();
                 // A set aborts its task when it is dropped.
                 let mut work = JoinSet::new();
                 let scratch = scratch.0.join(task.id.to_string());
-                work.spawn(complete(Arc::clone(&app), task, scratch).in_current_span());
+                work.spawn(complete(Arc::clone(&context), Arc::clone(&targets), task, scratch).in_current_span());
                 running.push((team, work));
             }
         }
     }
 }
 
-fn is_leader(app: &App) -> bool {
-    matches!(*app.group.leader().borrow(), Leader::Me(_))
+fn is_leader(context: &Context) -> bool {
+    matches!(*context.group.leader().borrow(), Leader::Me(_))
 }
 
 /// Runs a task, and records its result. If this server is no longer the leader by then, the next one repeats it.
-async fn complete(app: Arc<App>, task: RetentionTask, scratch: PathBuf) {
+async fn complete(context: Arc<Context>, targets: Arc<Targets>, task: RetentionTask, scratch: PathBuf) {
     let id = task.id;
     let repository = task.repository.id;
-    let deleted = prune(&app, Arc::new(task), &scratch).await;
+    let deleted = prune(&context, &targets, Arc::new(task), &scratch).await;
     // restic's cache can have many files. If this fails, the next start deletes them.
     let _ = icefield_raft::blocking(move || remove(&scratch)).await;
     if let Err(error) = &deleted {
         tracing::warn!(%repository, %error, "cannot delete expired snapshots");
     }
     let step = BackupStep::FinishRetention(id, deleted);
-    while is_leader(&app)
-        && app.group.propose(Command::Backup { at: app.clock.now(), step: step.clone() }).await.is_err()
+    while is_leader(&context)
+        && context.group.propose(Command::Backup { at: context.clock.now(), step: step.clone() }).await.is_err()
     {
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the confirmed snapshots that the repository no longer has afterwards.
-async fn prune(app: &Arc<App>, task: Arc<RetentionTask>, scratch: &Path) -> Result<Vec<SnapshotId>, BackupFailure> {
-    let key = app.vault.recovery_key(&*app.group.state().await);
+async fn prune(
+    context: &Arc<Context>,
+    targets: &Arc<Targets>,
+    task: Arc<RetentionTask>,
+    scratch: &Path,
+) -> Result<Vec<SnapshotId>, BackupFailure> {
+    let key = context.vault.recovery_key(&*context.group.state().await);
     let key = key.map_err(|error| BackupFailure::new(BackupCause::WrongKey, error.to_string()))?;
-    let tunnel = open_tunnel(app, &task).await?;
+    let tunnel = open_tunnel(context, targets, &task).await?;
     let repository = Repository::new(tunnel.location(), key.password(&task.repository.id.to_string()), scratch);
     let delete = async {
         let existing: BTreeSet<String> =
@@ -97,7 +102,7 @@ async fn prune(app: &Arc<App>, task: Arc<RetentionTask>, scratch: &Path) -> Resu
     };
     let result = tokio::select! {
         result = delete => result.map_err(|failure| tunnel.explain(failure)),
-        failure = until_interrupted(app, task.id, scratch) => Err(failure),
+        failure = until_interrupted(context, task.id, scratch) => Err(failure),
     };
     // The lock of a killed restic would block backups for 30 minutes.
     if result.is_err()
@@ -108,37 +113,48 @@ async fn prune(app: &Arc<App>, task: Arc<RetentionTask>, scratch: &Path) -> Resu
     result
 }
 
-async fn open_tunnel(app: &Arc<App>, task: &Arc<RetentionTask>) -> Result<Tunnel, BackupFailure> {
-    let app = Arc::clone(app);
+async fn open_tunnel(
+    context: &Arc<Context>,
+    targets: &Arc<Targets>,
+    task: &Arc<RetentionTask>,
+) -> Result<Tunnel, BackupFailure> {
+    let context = Arc::clone(context);
+    let targets = Arc::clone(targets);
     let task = Arc::clone(task);
     let agent = match &task.repository.target {
         BackupTarget::Node { node: Some(node) } => {
-            let url = app.group.state().await.agent_url(node);
+            let url = context.group.state().await.agent_url(node);
             let url =
                 url.ok_or_else(|| BackupFailure::new(BackupCause::Unreachable, format!("node {node} has no URL")))?;
-            Some((app.agent(node), format!("{url}{SERVER_REPOSITORIES_PATH}{}/", task.repository.id)))
+            Some((context.agent(node), format!("{url}{SERVER_REPOSITORIES_PATH}{}/", task.repository.id)))
         }
         _ => None,
     };
-    Tunnel::open(Access::Full, move |request| serve(Arc::clone(&app), Arc::clone(&task), agent.clone(), request)).await
+    Tunnel::open(Access::Full, move |request| {
+        serve(Arc::clone(&context), Arc::clone(&targets), Arc::clone(&task), agent.clone(), request)
+    })
+    .await
 }
 
 /// Serves a request of this server's restic. `agent` is the client and the URL for a repository on a node.
 async fn serve(
-    app: Arc<App>,
+    context: Arc<Context>,
+    targets: Arc<Targets>,
     task: Arc<RetentionTask>,
     agent: Option<(reqwest::Client, String)>,
     request: RestRequest,
 ) -> Response {
     // A former leader may not know that it is one. It must not delete what a later backup uses.
-    if request.needed_access() > Access::Read && !app.state().await.is_ok_and(|state| state.awaits_retention(task.id)) {
+    if request.needed_access() > Access::Read
+        && !context.state().await.is_ok_and(|state| state.awaits_retention(task.id))
+    {
         return StoreError::interrupted("this server is no longer the leader, or the task was cancelled")
             .into_response();
     }
     let response = match agent {
         Some((client, url)) => request.forward(&client, &url).await.map_err(StoreError::unreachable),
         None => {
-            let response = app.backup_targets.respond(&app, task.id, &task.repository, Access::Full, request).await;
+            let response = targets.respond(&context, task.id, &task.repository, Access::Full, request).await;
             response.map_err(StoreError::denied)
         }
     };
@@ -146,9 +162,9 @@ async fn serve(
 }
 
 /// Waits until restic must stop. Its cache is on the disk of the Raft log, and others choose how large it gets.
-async fn until_interrupted(app: &App, task: BackupTaskId, scratch: &Path) -> BackupFailure {
+async fn until_interrupted(context: &Context, task: BackupTaskId, scratch: &Path) -> BackupFailure {
     let disk = DirectoryDisk::open(scratch.to_owned());
-    while is_leader(app) && app.group.state().await.awaits_retention(task) {
+    while is_leader(context) && context.group.state().await.awaits_retention(task) {
         if disk.as_ref().is_ok_and(|disk| disk.free().is_ok_and(|free| free < DISK_RESERVE_BYTES)) {
             return BackupFailure::new(BackupCause::DiskFull, "the leader's disk has no space for restic's cache");
         }

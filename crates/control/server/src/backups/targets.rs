@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use icefield_cache::public_config;
 use icefield_cluster::State;
 use icefield_cluster::state::RepositoryRecord;
+use icefield_pki::public_config;
 use icefield_plan::BackupTaskId;
 use icefield_restic::rest::{Access, AddressFilter, Refusal, RestRequest, Store, StoreError, TargetOptions, respond};
 use icefield_spec::{BackupTarget, Name};
@@ -16,8 +16,7 @@ use parking_lot::Mutex;
 use reqwest::Url;
 use tokio::sync::OnceCell;
 
-use crate::http::App;
-use crate::http::handlers::recovery::target_secrets;
+use crate::context::{Context, target_secrets};
 
 /// The open repository of each task. A new task connects again, with the newest secrets.
 #[derive(Default)]
@@ -27,14 +26,14 @@ impl Targets {
     /// Serves a request for the repository of a task.
     pub(crate) async fn respond(
         &self,
-        app: &App,
+        context: &Context,
         task: BackupTaskId,
         repository: &RepositoryRecord,
         access: Access,
         request: RestRequest,
     ) -> Result<Response, Refusal> {
         let cell = Arc::clone(self.0.lock().entry(task).or_default());
-        let store = match cell.get_or_try_init(async || open(app, repository).await.map(Arc::new)).await {
+        let store = match cell.get_or_try_init(async || open(context, repository).await.map(Arc::new)).await {
             Ok(store) => Arc::clone(store),
             Err(error) => return Ok(error.into_response()),
         };
@@ -52,14 +51,14 @@ impl Targets {
     }
 }
 
-async fn open(app: &App, repository: &RepositoryRecord) -> Result<Store, StoreError> {
+async fn open(context: &Context, repository: &RepositoryRecord) -> Result<Store, StoreError> {
     let RepositoryRecord { id, target, secrets_namespace, .. } = repository;
-    let state = app.group.state().await;
-    let secrets = target_secrets(app, &state, target.secret_names(), secrets_namespace.as_ref());
+    let state = context.group.state().await;
+    let secrets = target_secrets(context, &state, target.secret_names(), secrets_namespace.as_ref());
     let secrets = secrets.map_err(|error| StoreError::denied(error.message()))?;
     let mut options = TargetOptions::default();
     if matches!(target, BackupTarget::S3 { url, .. } if url.starts_with("https:")) {
-        let path = &app.extras.authorities;
+        let path = &context.extras.authorities;
         let failed = |error: String| StoreError::denied(format!("cannot load the CAs in {}: {error}", path.display()));
         let authorities = tokio::fs::read_to_string(path).await.map_err(|error| failed(error.to_string()))?;
         options.tls = Some(public_config(&authorities).map_err(|error| failed(error.to_string()))?);
@@ -67,7 +66,7 @@ async fn open(app: &App, repository: &RepositoryRecord) -> Result<Store, StoreEr
     if let Some(namespace) = secrets_namespace
         && !is_used_by_operator(&state, target)
     {
-        options.filter = Some(tenant_filter(app, &state, namespace));
+        options.filter = Some(tenant_filter(context, &state, namespace));
     }
     Store::open(target, *id, &secrets, options).await
 }
@@ -86,8 +85,8 @@ fn is_used_by_operator(state: &State, target: &BackupTarget) -> bool {
 }
 
 /// Admits only what the egress policy of `namespace` allows. Firewalls trust a server more than they trust a tenant.
-fn tenant_filter(app: &App, state: &Arc<State>, namespace: &Name) -> AddressFilter {
-    let servers = app.group.member_infos().into_iter().filter_map(|info| {
+fn tenant_filter(context: &Context, state: &Arc<State>, namespace: &Name) -> AddressFilter {
+    let servers = context.group.member_infos().into_iter().filter_map(|info| {
         Url::parse(&info.member.api).ok()?.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok()
     });
     let nodes = state.nodes.values().filter_map(|node| node.address.parse().ok());

@@ -8,10 +8,10 @@ use icefield_api::ErrorCode;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::blocking::blocking;
-use super::error::ApiError;
-use super::fairness::compute_limit::ComputeLimit;
 use super::limits::{BODY_IDLE_TIMEOUT, BODY_TIMEOUT};
+use crate::blocking::blocking;
+use crate::compute_limit::ComputeLimit;
+use crate::error::ApiError;
 
 /// The size in bytes above which a body is parsed on another thread, because that would block other tasks.
 const LARGE_BODY_BYTES: usize = 256 << 10;

@@ -16,9 +16,9 @@ use icefield_cluster::EncodedEndpointUpdate;
 use super::app::App;
 use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::error::ApiError;
 use super::reading::{Encoded, ReadResponse};
 use super::write::{JsonWrite, Write};
+use crate::error::ApiError;
 
 /// An operation of the API, and the handler that serves it.
 pub(super) struct Route {

@@ -57,9 +57,6 @@ pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 /// that server is free again.
 pub(crate) const MAX_BUFFERED_RESPONSE: u64 = 256 << 10;
 
-/// The `Retry-After` value for shed requests, in seconds.
-pub(crate) const RETRY_AFTER: u32 = 1;
-
 /// The concurrency limit for one kind of request.
 pub(crate) struct RequestLimit {
     /// The maximum number of concurrent requests of this kind.

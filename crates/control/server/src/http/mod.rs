@@ -5,19 +5,15 @@
 //! connected to (`crate::relay`). A write has an idempotency key and takes effect once (`write`). Handlers long-poll with `watch`,
 //! and call a node's agent with `agents`.
 
-mod agents;
 mod app;
 mod auth;
-mod blocking;
 mod body;
-mod error;
 mod fairness;
 mod handler;
 pub(crate) mod handlers;
 mod headers;
 mod limits;
 mod names;
-mod overview;
 mod peer;
 mod reading;
 mod request_clock;
@@ -27,18 +23,11 @@ mod serve;
 mod watch;
 mod write;
 
-pub(crate) use self::watch::MAX_AGENT_WAIT;
-pub(crate) use agents::AgentClient;
-pub(crate) use app::{App, outcome_to_result};
-pub(crate) use blocking::blocking;
-pub(crate) use error::ApiError;
+pub(crate) use app::App;
 pub(crate) use fairness::admission::Admission;
-pub(crate) use fairness::compute_limit::ComputeLimit;
 pub(crate) use fairness::parse_memory::ParseMemory;
 pub(crate) use handlers::mesh::DenialLimits;
 pub(crate) use handlers::reachability::UNREACHABLE_REPORTS;
-pub(crate) use handlers::secrets::set_own_secret;
-pub(crate) use handlers::series::take_sample;
 pub(crate) use peer::transport::HttpTransport;
 pub(crate) use router::router;
 pub(crate) use serve::serve;

@@ -7,7 +7,7 @@ use icefield_cluster::State;
 use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 
 use super::auth::sender::Sender;
-use super::error::ApiError;
+use crate::error::ApiError;
 
 /// Resolves the service or job in a path: `shop.web`, `shop%2Fweb` or just `web`. For a caller limited to `namespaces`, those take
 /// precedence. An unknown name is returned unchanged, so that the error can quote it.

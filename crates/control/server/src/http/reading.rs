@@ -11,8 +11,8 @@ use icefield_cluster::State;
 use serde::{Deserialize, Serialize};
 
 use super::app::App;
-use super::error::ApiError;
 use super::watch::query;
+use crate::error::ApiError;
 
 /// The query of a request that reads something and does not wait.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]

@@ -11,10 +11,6 @@ use super::fairness::shares::Share;
 /// even if the client has asked for a single byte.
 const MAX_CHUNK: usize = 64 << 10;
 
-/// Marks a response that is still arriving from another machine while it is sent.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Streaming;
-
 /// The body of a response. Its requester is charged for it until it has received all of it.
 pub(crate) struct ChargedBody {
     body: Body,

@@ -10,7 +10,6 @@ use icefield_raft::Rpc;
 
 use super::app::App;
 use super::auth::guard::handle_request;
-use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
     autoscale, backup_repositories, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs,
@@ -19,6 +18,7 @@ use super::handlers::{
     volume_backups, volume_moves, volumes,
 };
 use super::peer::rpc;
+use crate::error::ApiError;
 
 /// The OpenAPI document. It is created only once, because it never changes.
 static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(openapi);

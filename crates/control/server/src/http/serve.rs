@@ -28,9 +28,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
-use super::error::ApiError;
 use super::limits::{AUTHENTICATION_TIMEOUT, HEAD_BYTES, HEAD_TIMEOUT, MAX_CONNECTIONS, MAX_HEADERS, WRITE_TIMEOUT};
 use crate::Extras;
+use crate::error::ApiError;
 
 /// The maximum number of addresses of servers that are remembered.
 const SERVER_ADDRESSES: usize = 32;

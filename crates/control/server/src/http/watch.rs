@@ -1,3 +1,4 @@
+use crate::relay::MAX_AGENT_WAIT;
 use std::time::Duration;
 
 use axum::extract::Query;
@@ -9,13 +10,10 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::app::App;
-use super::error::ApiError;
+use crate::error::ApiError;
 
 /// The maximum time that a watch may wait.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
-/// The maximum wait of an agent's long polls for its node config and endpoints. A large fleet would otherwise poll thousands of times a
-/// second.
-pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 
 /// The query of a watch. It is answered once the index is greater than `after`, or after `wait` milliseconds.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]

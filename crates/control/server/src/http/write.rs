@@ -8,8 +8,8 @@ use icefield_spec::Timestamp;
 
 use super::auth::sender::Sender;
 use super::body::JsonBody;
-use super::error::ApiError;
 use super::headers::KEY;
+use crate::error::ApiError;
 
 /// A write request and its body.
 pub(crate) struct JsonWrite<T>(pub(crate) Write, pub(crate) JsonBody<T>);

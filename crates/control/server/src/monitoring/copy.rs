@@ -8,32 +8,39 @@ use icefield_client::Client;
 use icefield_metrics::history::{Interval, Points};
 
 use super::now;
-use crate::http::App;
+use crate::monitoring::Monitoring;
 
 /// The number of rounds after which all blocks are compared, and not only the recent ones.
 const FULL_SYNC_ROUNDS: u32 = 30;
 
 /// Compacts the metrics history and fetches missing blocks from peer servers, until cancelled.
 #[tracing::instrument(name = "history_replication", skip_all)]
-pub(super) async fn run(app: &App) {
+pub(super) async fn run(monitoring: &Monitoring) {
     let mut until_full_sync = 0;
     loop {
-        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().interval.duration());
-        let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+        let every =
+            monitoring.context.group.state().await.spec.as_ref().map(|spec| spec.telemetry().interval.duration());
+        let step = Duration::from_secs(monitoring.step.load(Ordering::Relaxed).into());
         tokio::time::sleep(every.unwrap_or(step).min(Duration::from_secs(5))).await;
         // Raft needs what is left of the disk.
-        if app.group.full().is_some() {
+        if monitoring.context.group.full().is_some() {
             continue;
         }
-        let time = now(app);
-        if app.monitoring.history.with(move |history| history.compact(time)).await.is_none() {
+        let time = now(&monitoring.context);
+        if monitoring.history.with(move |history| history.compact(time)).await.is_none() {
             until_full_sync = 0;
             continue;
         }
         let mut is_complete = true;
-        for info in app.group.member_infos().into_iter().filter(|info| info.member.name != app.group.name()) {
-            let other = Client::over(app.http.clone(), [info.member.api]).retry_for(Duration::ZERO);
-            is_complete &= copy_from(app, &other, until_full_sync > 0).await.is_some();
+        for info in monitoring
+            .context
+            .group
+            .member_infos()
+            .into_iter()
+            .filter(|info| info.member.name != monitoring.context.group.name())
+        {
+            let other = Client::over(monitoring.context.http.clone(), [info.member.api]).retry_for(Duration::ZERO);
+            is_complete &= copy_from(monitoring, &other, until_full_sync > 0).await.is_some();
         }
         until_full_sync = match until_full_sync {
             0 if is_complete => FULL_SYNC_ROUNDS,
@@ -44,11 +51,11 @@ pub(super) async fn run(app: &App) {
     }
 }
 
-async fn copy_from(app: &App, other: &Client, only_recent: bool) -> Option<()> {
+async fn copy_from(monitoring: &Monitoring, other: &Client, only_recent: bool) -> Option<()> {
     let mut blocks = other.blocks(only_recent).await.ok()?.blocks;
     // The newest steps come first, because users look at them; then the fine blocks, which also give coarse points.
     blocks.sort_by_key(|(key, _)| (key >> 32, std::cmp::Reverse(*key)));
-    let history = &app.monitoring.history;
+    let history = &monitoring.history;
     let lacking = history.with(move |history| {
         blocks
             .into_iter()
@@ -70,7 +77,7 @@ async fn copy_from(app: &App, other: &Client, only_recent: bool) -> Option<()> {
             };
             history.with(move |history| history.add(key, page.into_iter().filter_map(decode), &times)).await?;
             match last {
-                Some(last) if last > after && app.group.full().is_none() => after = last,
+                Some(last) if last > after && monitoring.context.group.full().is_none() => after = last,
                 Some(_) => return None,
                 None => break,
             }

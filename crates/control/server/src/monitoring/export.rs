@@ -17,33 +17,33 @@ use icefield_spec::{HttpEndpoint, Name, Spec};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::external::{ExternalError, collector_url};
-use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
-use crate::http::App;
+use super::{ServerMetrics, node_metrics, replica_metrics};
+use crate::context::{ExternalError, add_event, collector_url};
+use crate::monitoring::Monitoring;
 
 /// The maximum number of concurrent node and replica scrapes.
 const MAX_CONCURRENT: usize = 8;
 
 /// Exports during one term, whenever a collector is declared. A round that fails is not repeated: the next one has newer values.
 #[tracing::instrument(name = "otlp_export", skip_all)]
-pub(super) async fn run(app: &App) {
+pub(super) async fn run(monitoring: &Monitoring) {
     let mut has_failed = false;
     loop {
         let start = Instant::now();
-        let state = app.group.state().await;
+        let state = monitoring.context.group.state().await;
         let mut delay = Duration::from_secs(1);
         if let Some((spec, collector)) =
             state.spec_unless_standby().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))
         {
-            let exported = Export { app, state: &state, spec, collector }.all().await;
+            let exported = Export { monitoring, state: &state, spec, collector }.all().await;
             if std::mem::replace(&mut has_failed, exported.is_err()) != has_failed {
                 let message = exported.map_or_else(
                     |error| format!("cannot export metrics to the collector: {error}"),
                     |()| "metrics export to the collector has recovered".into(),
                 );
-                add_event(app, EventKind::Leader, "telemetry".into(), message).await;
+                add_event(&monitoring.context, EventKind::Leader, "telemetry".into(), message).await;
             }
-            delay = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+            delay = Duration::from_secs(monitoring.step.load(Ordering::Relaxed).into());
         }
         drop(state);
         tokio::time::sleep_until(start + delay).await;
@@ -51,7 +51,7 @@ pub(super) async fn run(app: &App) {
 }
 
 struct Export<'a> {
-    app: &'a App,
+    monitoring: &'a Monitoring,
     state: &'a State,
     spec: &'a Spec,
     collector: &'a HttpEndpoint,
@@ -59,8 +59,9 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn all(&self) -> Result<(), ExternalError> {
-        let own = ServerMetrics::read(self.app).await;
-        let resource = [("service.name", "icefield-server"), ("service.instance.id", self.app.group.name())];
+        let own = ServerMetrics::read(self.monitoring).await;
+        let resource =
+            [("service.name", "icefield-server"), ("service.instance.id", self.monitoring.context.group.name())];
         self.send(&resource, usize::MAX, move |out| own.write(out)).await?;
         let is_there = |node: &Name| self.state.nodes.get(node).is_some_and(|record| !record.lost && !record.removed);
         let mut sources: Vec<(Name, Option<ReplicaId>)> =
@@ -82,14 +83,14 @@ impl Export<'_> {
         let (text, most) = match &replica {
             None => {
                 resource.push(("service.name", "icefield-agent"));
-                (node_metrics(self.app, self.state, &node).await, usize::MAX)
+                (node_metrics(&self.monitoring.context, self.state, &node).await, usize::MAX)
             }
             Some(replica) => {
                 resource.extend([
                     ("service.name", replica.service.name()),
                     ("service.namespace", namespace_of(&replica.service)),
                 ]);
-                (replica_metrics(self.app, self.state, replica).await, TextReader::MAX_REPLICA_SERIES)
+                (replica_metrics(&self.monitoring.context, self.state, replica).await, TextReader::MAX_REPLICA_SERIES)
             }
         };
         let Ok(text) = text else { return Ok(()) };
@@ -109,7 +110,7 @@ impl Export<'_> {
         let (bodies, mut ready) = mpsc::channel(1);
         let mut batches = Batches {
             text: TextReader::new(max_series),
-            batch: MetricBatch::new(&resource, self.app.clock.now()),
+            batch: MetricBatch::new(&resource, self.monitoring.context.clock.now()),
             bodies,
         };
         let writing = blocking(move || {
@@ -118,10 +119,10 @@ impl Export<'_> {
         });
         let sending = async move {
             while let Some(body) = ready.recv().await {
-                self.app
-                    .monitoring
+                self.monitoring
+                    .context
                     .outside
-                    .post(self.app, self.collector, &collector_url(self.collector, "metrics"), body)
+                    .post(&self.monitoring.context, self.collector, &collector_url(self.collector, "metrics"), body)
                     .await?;
             }
             Ok(())

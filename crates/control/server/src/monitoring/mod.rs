@@ -8,54 +8,49 @@ mod alerts;
 pub(crate) mod autoscale;
 mod copy;
 mod export;
-mod external;
 mod objectives;
 mod own_metrics;
 mod probes;
 mod prometheus;
-mod rebalance;
+pub(crate) mod rebalance;
 mod record;
 mod risks;
+mod samples;
 mod sizes;
 mod store;
 mod symptoms;
 mod traces;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use icefield_api::{Condition, EventKind, Line, Severity};
-use icefield_cluster::Command;
-use icefield_cluster::observe::FindingSource;
+use icefield_api::{Condition, Line, Severity};
 use icefield_metrics::recorder::{NodeLoad, Recorder};
 use icefield_raft::Leader;
 use icefield_spec::{Name, ServiceName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
-pub(crate) use self::probes::secret_certificates;
 pub(crate) use self::prometheus::read_charts;
-pub(crate) use self::rebalance::outlook;
 pub use self::risks::{HardwareReports, RiskTracker};
+pub(crate) use self::samples::take_sample;
 use self::store::HistoryStore;
 pub(crate) use self::traces::Traces;
-use crate::http::App;
+use crate::context::Context;
 
 /// The state shared by monitoring tasks and handlers.
 pub(crate) struct Monitoring {
-    /// The server's data directory.
-    pub(crate) data: PathBuf,
+    pub(crate) context: Arc<Context>,
     pub(crate) history: HistoryStore,
     pub(crate) traces: Traces,
-    pub(crate) outside: ExternalClients,
     /// The sampling interval, in seconds.
     pub(crate) step: AtomicU32,
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
     pub(crate) scrapes: Arc<Semaphore>,
+    /// Held during a rebalance search, so that only one runs at a time.
+    search_lock: Arc<tokio::sync::Mutex<()>>,
     recorder: Mutex<Recorder>,
     /// The autoscaler of each service with `auto()`.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
@@ -95,13 +90,13 @@ impl Monitoring {
         skews.extend(symptoms::clock_skew(node, theirs, ours).map(|condition| (node.clone(), condition)));
     }
 
-    /// Creates the monitoring state in the data directory `data`. `authorities` is the CA bundle for external services.
-    pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
+    /// Creates the monitoring state, with its history in the data directory.
+    pub(crate) fn new(context: Arc<Context>) -> Self {
         Self {
-            data: data.to_owned(),
-            history: HistoryStore::new(data.join("history.redb")),
+            history: HistoryStore::new(context.data.join("history.redb")),
+            context,
             traces: Traces::default(),
-            outside: ExternalClients::new(authorities),
+            search_lock: Arc::default(),
             step: AtomicU32::new(10),
             scrapes: Arc::new(Semaphore::new(4)),
             recorder: Mutex::default(),
@@ -128,9 +123,9 @@ impl Monitoring {
 }
 
 /// Runs all monitoring tasks until cancelled.
-pub(crate) async fn run(app: Arc<App>) {
+pub(crate) async fn run(monitoring: Arc<Monitoring>) {
     let lead = async {
-        let mut leader = app.group.leader();
+        let mut leader = monitoring.context.group.leader();
         loop {
             let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone())
             else {
@@ -138,46 +133,34 @@ pub(crate) async fn run(app: Arc<App>) {
             };
             tokio::select! {
                 _ = leader.wait_for(|leader| *leader != term) => {}
-                () = record::run(&app) => {}
-                () = autoscale::learn(&app) => {}
-                () = sizes::learn(&app) => {}
-                () = prometheus::run(&app) => {}
-                () = export::run(&app) => {}
-                () = alerts::notify(&app) => {}
-                () = alerts::ping(&app) => {}
-                () = probes::watch_nodes(&app) => {}
-                () = probes::watch_secrets(&app) => {}
-                () = rebalance::run(&app) => {}
+                () = record::run(&monitoring) => {}
+                () = autoscale::learn(&monitoring) => {}
+                () = sizes::learn(&monitoring) => {}
+                () = prometheus::run(&monitoring) => {}
+                () = export::run(&monitoring) => {}
+                () = alerts::notify(&monitoring) => {}
+                () = alerts::ping(&monitoring) => {}
+                () = probes::watch_nodes(&monitoring) => {}
+                () = probes::watch_secrets(&monitoring) => {}
+                () = rebalance::run(&monitoring) => {}
             }
-            app.overview.clear().await;
-            *app.monitoring.recorder() = Default::default();
-            *app.monitoring.latest.lock() = Default::default();
-            app.monitoring.autoscalers.lock().clear();
-            app.monitoring.clock_skews.lock().clear();
-            *app.monitoring.risks.lock() = Default::default();
-            *app.monitoring.hardware() = Default::default();
-            *app.monitoring.uses.lock() = Default::default();
-            *app.monitoring.traffic.lock() = Default::default();
+            monitoring.context.overview.clear().await;
+            *monitoring.recorder() = Default::default();
+            *monitoring.latest.lock() = Default::default();
+            monitoring.autoscalers.lock().clear();
+            monitoring.clock_skews.lock().clear();
+            *monitoring.risks.lock() = Default::default();
+            *monitoring.hardware() = Default::default();
+            *monitoring.uses.lock() = Default::default();
+            *monitoring.traffic.lock() = Default::default();
         }
     };
-    tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));
+    tokio::join!(lead, copy::run(&monitoring), alerts::watch_quorum(&monitoring));
     // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
 /// Returns the time in Unix seconds.
-pub(crate) fn now(app: &App) -> u32 {
-    u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
-}
-
-/// Replaces the cluster conditions reported by the monitoring task `source`.
-pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: Vec<Condition>) {
-    // This fails only at the end of the term, or at its very start; every source reports again.
-    let _ = app.leader_state.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
-}
-
-/// Adds an event. Returns false if it was not committed.
-pub(crate) async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
-    let notes = vec![(kind, subject, Line::from(message).into())];
-    app.group.propose(Command::Note { at: app.clock.now(), notes }).await.is_ok()
+pub(crate) fn now(context: &Context) -> u32 {
+    u32::try_from(context.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
 }

@@ -9,8 +9,9 @@ use icefield_metrics::indicators::{ServiceHistory, alert_column};
 use icefield_metrics::recorder::Subject;
 use icefield_spec::{Millis, Name, ServiceName, Spec};
 
-use super::{add_event, now};
-use crate::http::App;
+use super::now;
+use crate::context::add_event;
+use crate::monitoring::Monitoring;
 
 /// The severity of each SLO at its last evaluation in this term; `None` if its burn rate is acceptable.
 #[derive(Default)]
@@ -28,9 +29,9 @@ impl Objectives {
     }
 
     /// Evaluates all SLOs, and adds an event for each change. Returns the conditions of those whose burn rate is too high.
-    pub(super) async fn evaluate(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
-        let time = now(app);
-        let judged = app.monitoring.history.with(move |history| {
+    pub(super) async fn evaluate(&mut self, monitoring: &Monitoring, spec: Arc<Spec>) -> Vec<Condition> {
+        let time = now(&monitoring.context);
+        let judged = monitoring.history.with(move |history| {
             let mut judged = Vec::new();
             for (name, service) in spec.services.iter().filter(|(_, service)| !service.objectives.is_empty()) {
                 let past = ServiceHistory::read(history, (name, service), 0, time)?;
@@ -49,7 +50,7 @@ impl Objectives {
             let key = (service.clone(), status.name.clone());
             if before.get(&key).copied().unwrap_or(stored) != status.alert {
                 let event = status.alert.map_or_else(|| message.clone(), |severity| format!("{severity}: {message}"));
-                add_event(app, EventKind::Objective, format!("service {service}"), event).await;
+                add_event(&monitoring.context, EventKind::Objective, format!("service {service}"), event).await;
             }
             if let Some(severity) = status.alert {
                 let subject = format!("objective/{service}/{}", status.name);

@@ -14,7 +14,11 @@ use icefield_openmetrics::text::TextReader;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
-use crate::http::{AgentClient, ApiError, App, blocking};
+use super::Monitoring;
+use crate::blocking::blocking;
+use crate::context::AgentClient;
+use crate::context::Context;
+use crate::error::ApiError;
 
 /// The timeout for scraping an agent.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,22 +36,23 @@ pub(crate) struct ServerMetrics {
 }
 
 impl ServerMetrics {
-    pub(crate) async fn read(app: &App) -> Self {
-        let state = app.group.state().await;
+    pub(crate) async fn read(monitoring: &Monitoring) -> Self {
+        let context = &monitoring.context;
+        let state = context.group.state().await;
         // A deposed leader must not export cluster metrics alongside the real one.
-        let status = match tokio::time::timeout(Duration::from_secs(2), app.state()).await {
-            Ok(Ok(state)) => app.status(state).await.ok(),
+        let status = match tokio::time::timeout(Duration::from_secs(2), context.state()).await {
+            Ok(Ok(state)) => context.status(state).await.ok(),
             _ => None,
         };
-        let progress = app.group.progress();
-        let servers = app.group.member_infos().len();
+        let progress = context.group.progress();
+        let servers = context.group.member_infos().len();
         Self {
             state,
             status,
             progress,
             servers,
-            decisions: app.leader_state.decision_times(),
-            history_bytes: app.monitoring.history.size(),
+            decisions: context.leader_state.decision_times(),
+            history_bytes: monitoring.history.size(),
         }
     }
 
@@ -88,9 +93,9 @@ impl ServerMetrics {
 }
 
 /// Returns a node's metrics as OpenMetrics. They are rendered here, so that a node can report only its own replicas.
-pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, ApiError> {
+pub(crate) async fn node_metrics(context: &Context, state: &State, node: &Name) -> Result<Bytes, ApiError> {
     let mut counters: NodeCounters =
-        AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
+        AgentClient::of(context, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
     counters.replicas.retain(|own| state.placed.get(&own.replica).is_some_and(|assignment| assignment.node == *node));
     counters.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
     counters.replicas.dedup_by(|one, other| one.replica == other.replica);
@@ -107,7 +112,7 @@ pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Resul
 }
 
 /// Returns the application metrics of a replica, as it serves them.
-pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, ApiError> {
+pub(crate) async fn replica_metrics(context: &Context, state: &State, replica: &ReplicaId) -> Result<Bytes, ApiError> {
     let ReplicaId { service, index } = replica;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let endpoint = declared.and_then(|service| service.metrics.as_ref());
@@ -123,5 +128,5 @@ pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaI
         endpoint.port,
         percent_encode(&endpoint.path)
     );
-    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::MAX_REPLICA_BYTES).await
+    AgentClient::of(context, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::MAX_REPLICA_BYTES).await
 }

@@ -1,5 +1,6 @@
 //! Leader probes for what heartbeats do not cover: node reachability, and the validity of secrets and certificates.
 
+use crate::context::{secret_certificates, set_findings};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
@@ -9,15 +10,12 @@ use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{Condition, ConditionKind, Reach};
 use icefield_client::reach;
 use icefield_cluster::observe::FindingSource;
-use icefield_cluster::state::SecretId;
 use icefield_cluster::{State, view};
 use icefield_pki::SiteCertificate;
-use icefield_secrets::ClusterKey;
-use icefield_spec::{Gateway, GatewayTls, Name, SecretName, ServiceName, Timestamp};
+use icefield_spec::{GatewayTls, Name, ServiceName, Timestamp};
 use tokio::time::{sleep, timeout};
 
-use super::set_findings;
-use crate::http::App;
+use crate::monitoring::Monitoring;
 
 /// The probe interval and the handshake timeout.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
@@ -31,12 +29,12 @@ const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Tries TCP handshakes with the nodes in turn, during one term. Heartbeats go the other way, and pass through NAT and firewalls.
 #[tracing::instrument(name = "node_probes", skip_all)]
-pub(super) async fn watch_nodes(app: &App) {
+pub(super) async fn watch_nodes(monitoring: &Monitoring) {
     let mut failures: BTreeMap<Name, u32> = BTreeMap::new();
     let mut last: Option<Name> = None;
     loop {
         sleep(PROBE_INTERVAL).await;
-        let state = app.group.state().await;
+        let state = monitoring.context.group.state().await;
         let address = |node: &Name| {
             let record = state.nodes.get(node).filter(|record| !record.lost)?;
             // The tunnel to the relay begins with the node's first config.
@@ -62,7 +60,7 @@ pub(super) async fn watch_nodes(app: &App) {
         }
         let unreachable = failures.iter().filter(|(_, failures)| **failures >= FAILURE_THRESHOLD);
         let conditions = unreachable.filter_map(|(node, _)| Some(unreachable_node(node, &address(node)?))).collect();
-        set_findings(app, FindingSource::Network, conditions).await;
+        set_findings(&monitoring.context, FindingSource::Network, conditions).await;
     }
 }
 
@@ -74,20 +72,20 @@ fn unreachable_node(node: &Name, address: &str) -> Condition {
 
 /// Checks the cluster key and the gateways' certificates during one term.
 #[tracing::instrument(name = "secret_checks", skip_all)]
-pub(super) async fn watch_secrets(app: &App) {
-    let mut changes = app.group.changes();
+pub(super) async fn watch_secrets(monitoring: &Monitoring) {
+    let mut changes = monitoring.context.group.changes();
     // The observations of a term begin a moment after it.
     sleep(Duration::from_secs(1)).await;
     loop {
-        let state = app.group.state().await;
-        set_findings(app, FindingSource::Secrets, secret_conditions(app, &state)).await;
+        let state = monitoring.context.group.state().await;
+        set_findings(&monitoring.context, FindingSource::Secrets, secret_conditions(monitoring, &state)).await;
         let secrets = state.secrets.clone();
         let gateways = gateway_tls(&state);
         drop(state);
         let changed = async {
             while changes.changed().await.is_ok() {
                 sleep(Duration::from_secs(1)).await;
-                let state = app.group.state().await;
+                let state = monitoring.context.group.state().await;
                 if !std::sync::Arc::ptr_eq(&state.secrets, &secrets) || gateway_tls(&state) != gateways {
                     return;
                 }
@@ -103,12 +101,12 @@ fn gateway_tls(state: &State) -> BTreeMap<ServiceName, GatewayTls> {
     gateways.filter_map(|(name, gateway)| Some((name.clone(), gateway.tls.clone()?))).collect()
 }
 
-fn secret_conditions(app: &App, state: &State) -> Vec<Condition> {
-    match app.vault.cluster_key(state) {
+fn secret_conditions(monitoring: &Monitoring, state: &State) -> Vec<Condition> {
+    match monitoring.context.vault.cluster_key(state) {
         Ok(None) => Vec::new(),
         Ok(Some(key)) => {
             let gateways = state.spec.iter().flat_map(|spec| spec.gateways());
-            let now = app.clock.now();
+            let now = monitoring.context.clock.now();
             let conditions = gateways.flat_map(|(name, gateway)| {
                 let certificates = secret_certificates(state, &key, name, gateway).into_iter();
                 certificates.filter_map(move |(source, pem)| certificate_condition(name, &source, &pem, now))
@@ -116,29 +114,12 @@ fn secret_conditions(app: &App, state: &State) -> Vec<Condition> {
             conditions.collect()
         }
         Err(error) => {
-            let name = app.group.name();
+            let name = monitoring.context.group.name();
             let message = format!("server {name} cannot decrypt the cluster's secrets and its CA: {error}");
             let condition = Condition::new(ConditionKind::SecretsUnavailable, Page, format!("server/{name}"), message);
             vec![condition.hint("its secrets.key is lost; if no other server has the key, restore a backup with --key")]
         }
     }
-}
-
-/// Returns the certificates that users have given a gateway as PEM, each with a description of its source.
-pub(crate) fn secret_certificates(
-    state: &State,
-    key: &ClusterKey,
-    name: &ServiceName,
-    gateway: &Gateway,
-) -> Vec<(String, String)> {
-    let namespace = state.spec.as_ref().and_then(|spec| spec.services.get(name)?.namespace.clone());
-    let open = |secret: &SecretName| {
-        let id = SecretId { namespace: namespace.clone(), name: secret.clone() };
-        let value = key.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok()?;
-        Some(String::from_utf8_lossy(value.reveal()).into_owned())
-    };
-    let Some(GatewayTls::Secrets { secrets }) = &gateway.tls else { return Vec::new() };
-    secrets.iter().filter_map(|secret| Some((format!("in the secret {secret}"), open(secret)?))).collect()
 }
 
 fn certificate_condition(gateway: &ServiceName, source: &str, pem: &str, now: Timestamp) -> Option<Condition> {

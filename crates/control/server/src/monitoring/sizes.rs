@@ -16,8 +16,8 @@ use icefield_metrics::recorder::{Frame, Subject};
 use icefield_raft::blocking;
 use icefield_spec::{Millis, Name, ServiceName, Size, Spec, Unit};
 
-use super::{Monitoring, now, set_findings};
-use crate::http::App;
+use super::{Monitoring, now};
+use crate::context::set_findings;
 
 /// The maximum number of intervals of a day.
 const INTERVALS: u32 = 288;
@@ -127,13 +127,13 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
 
 /// Updates size recommendations for one leader term, using at most a fifth of a CPU.
 #[tracing::instrument(name = "right_sizing", skip_all)]
-pub(super) async fn learn(app: &Arc<App>) {
+pub(super) async fn learn(monitoring: &Arc<Monitoring>) {
     let mut last = Instant::now();
     let mut learned = Vec::new();
     let mut feedback = BTreeMap::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let Some(spec) = app.group.state().await.spec.clone() else { continue };
+        let Some(spec) = monitoring.context.group.state().await.spec.clone() else { continue };
         let shortest = spec.services.values().map(|service| day_of(&service.unit)).min().unwrap_or(DAY);
         let delay = if spec.services.keys().eq(&learned) {
             shortest / PASSES_PER_DAY
@@ -142,34 +142,33 @@ pub(super) async fn learn(app: &Arc<App>) {
         };
         if last.elapsed().as_secs() >= u64::from(delay) {
             learned = spec.services.keys().cloned().collect();
-            pass(app, &mut feedback).await;
+            pass(monitoring, &mut feedback).await;
             last = Instant::now();
         }
     }
 }
 
 /// Updates all recommendations. `feedback` is keyed by the length of a day.
-async fn pass(app: &App, feedback: &mut BTreeMap<u32, Feedback>) -> Option<()> {
-    let spec = app.group.state().await.spec.clone()?;
-    let time = now(app);
-    let step = app.monitoring.step.load(Ordering::Relaxed).max(1);
+async fn pass(monitoring: &Monitoring, feedback: &mut BTreeMap<u32, Feedback>) -> Option<()> {
+    let spec = monitoring.context.group.state().await.spec.clone()?;
+    let time = now(&monitoring.context);
+    let step = monitoring.step.load(Ordering::Relaxed).max(1);
     let mut groups: BTreeMap<u32, Vec<(ServiceName, UsageHistory)>> = BTreeMap::new();
     let mut owed = Duration::ZERO;
     for (name, service) in &spec.services {
         let started = Instant::now();
         let key = Subject::Service(name).key();
         let day = day_of(&service.unit);
-        let past =
-            app.monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
+        let past = monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
         groups.entry(day).or_default().push((name.clone(), past));
         owed += started.elapsed() * 4;
         if owed > Duration::from_millis(50) {
             tokio::time::sleep(std::mem::take(&mut owed)).await;
         }
     }
-    let state = app.group.state().await;
+    let state = monitoring.context.group.state().await;
     let shortest = Millis::new(u64::from(*groups.keys().next().unwrap_or(&DAY)) * 1_000);
-    let before = app.monitoring.uses.lock().clone();
+    let before = monitoring.uses.lock().clone();
     let mut next: BTreeMap<u32, Feedback> =
         groups.keys().map(|day| (*day, feedback.get(day).copied().unwrap_or_default())).collect();
     let evaluated = blocking(move || {
@@ -193,11 +192,11 @@ async fn pass(app: &App, feedback: &mut BTreeMap<u32, Feedback>) -> Option<()> {
     });
     let (uses, loads, changes, conditions, next) = evaluated.await.ok()?;
     *feedback = next;
-    *app.monitoring.uses.lock() = uses;
-    set_findings(app, FindingSource::Sizing, conditions).await;
-    app.leader_state.hold().await.as_mut()?.loads.set(loads, shortest, app.clock.now());
+    *monitoring.uses.lock() = uses;
+    set_findings(&monitoring.context, FindingSource::Sizing, conditions).await;
+    monitoring.context.leader_state.hold().await.as_mut()?.loads.set(loads, shortest, monitoring.context.clock.now());
     if !changes.is_empty() {
-        app.group.propose(Command::Resize { at: app.clock.now(), changes }).await.ok()?;
+        monitoring.context.group.propose(Command::Resize { at: monitoring.context.clock.now(), changes }).await.ok()?;
     }
     Some(())
 }

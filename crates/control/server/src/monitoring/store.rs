@@ -7,7 +7,7 @@ use icefield_raft::blocking;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::http::ApiError;
+use crate::error::ApiError;
 
 /// The history in a server's directory. It is opened when it is needed, and opened again after a failure. A corrupt one is removed, and so
 /// comes back from the other servers.

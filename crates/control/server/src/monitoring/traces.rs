@@ -14,8 +14,8 @@ use icefield_spec::{HttpEndpoint, Millis, Name, Revision, ServiceName, Spec, Tim
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::external::collector_url;
-use crate::http::App;
+use crate::context::collector_url;
+use crate::monitoring::Monitoring;
 
 /// The maximum number of concurrent traces, and of replica spans sent with one node config.
 const MAX_TRACES: usize = 32;
@@ -97,11 +97,16 @@ struct TracedService {
 
 impl Trace {
     /// Continues the trace after the apply is committed. Returns the trace ID.
-    pub(crate) fn start(self: Arc<Self>, app: &Arc<App>, revision: Revision, by: Option<String>) -> String {
+    pub(crate) fn start(
+        self: Arc<Self>,
+        monitoring: &Arc<Monitoring>,
+        revision: Revision,
+        by: Option<String>,
+    ) -> String {
         let attributes =
             [("icefield.revision", revision.short().to_string())].into_iter().chain(by.map(|by| ("enduser.id", by)));
         let id = format!("{:032x}", self.root.trace);
-        tokio::spawn(self.follow(Arc::clone(app), attributes.collect()));
+        tokio::spawn(self.follow(Arc::clone(monitoring), attributes.collect()));
         id
     }
 
@@ -113,22 +118,23 @@ impl Trace {
     }
 
     /// Tracks the rollouts of a committed apply, and exports the spans. `attributes` are those of the root span.
-    async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
+    async fn follow(self: Arc<Self>, monitoring: Arc<Monitoring>, attributes: Vec<(&'static str, String)>) {
         let mut open: BTreeMap<ServiceName, Option<TracedService>> =
             self.services.iter().map(|name| (name.clone(), None)).collect();
         let mut spans = Vec::new();
         let mut error = None;
         let mut sent = Instant::now();
-        while !open.is_empty() && !*app.shutdown_signal.borrow() {
+        while !open.is_empty() && !*monitoring.context.shutdown_signal.borrow() {
             let start = Instant::now();
             let names = open.keys().cloned().collect::<Vec<_>>();
-            let looked =
-                app.inspect(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
+            let looked = monitoring.context.inspect(monitoring.context.group.state().await, move |state, seen| {
+                Some(view::services(state, seen?, &names))
+            });
             let Ok(Some(services)) = looked.await else {
                 error = Some("the leader changed; the rollout continues without this trace".into());
                 break;
             };
-            let now = app.clock.now();
+            let now = monitoring.context.clock.now();
             let mut before = std::mem::take(&mut open);
             for service in services {
                 let followed = before.remove(&service.name).flatten();
@@ -141,14 +147,14 @@ impl Trace {
             }
             let pause = (start.elapsed() * 20).max(Duration::from_millis(50));
             if sent.elapsed() > Duration::from_secs(2) {
-                self.send(&app, std::mem::take(&mut spans)).await;
+                self.send(&monitoring, std::mem::take(&mut spans)).await;
                 sent = Instant::now();
             }
             tokio::time::sleep(if open.is_empty() { Duration::ZERO } else { pause }).await;
         }
-        let time = (self.started_at, app.clock.now());
+        let time = (self.started_at, monitoring.context.clock.now());
         spans.push(FinishedSpan { id: self.root, parent: self.parent, name: "apply".into(), time, attributes, error });
-        self.send(&app, spans).await;
+        self.send(&monitoring, spans).await;
     }
 
     /// Adds the spans that have ended. Returns the outcome of the rollout, if it has one.
@@ -212,12 +218,15 @@ impl Trace {
         outcome
     }
 
-    async fn send(&self, app: &App, spans: Vec<FinishedSpan>) {
-        let resource = [("service.name", "icefield-server"), ("service.instance.id", app.group.name())];
+    async fn send(&self, monitoring: &Monitoring, spans: Vec<FinishedSpan>) {
+        let resource = [("service.name", "icefield-server"), ("service.instance.id", monitoring.context.group.name())];
         for spans in spans.chunks(500) {
             let url = collector_url(&self.collector, "traces");
-            if let Err(error) =
-                app.monitoring.outside.post(app, &self.collector, &url, encode_spans(&resource, spans)).await
+            if let Err(error) = monitoring
+                .context
+                .outside
+                .post(&monitoring.context, &self.collector, &url, encode_spans(&resource, spans))
+                .await
             {
                 return tracing::warn!(%error, "cannot export spans to the collector");
             }

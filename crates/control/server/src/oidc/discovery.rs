@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::OidcError;
-use crate::monitoring::{ExternalClients, read_json};
+use crate::context::{ExternalClients, read_json};
 
 /// A key that the provider has withdrawn is accepted for this long.
 const MAX_AGE: Duration = Duration::from_secs(300);

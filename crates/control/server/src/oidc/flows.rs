@@ -1,5 +1,6 @@
 //! The flows in which a user logs in: authorization code with PKCE (RFC 7636), and device code (RFC 8628).
 
+use super::{Discovery, OidcError, describe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,15 +19,14 @@ use tokio::sync::mpsc;
 
 use super::discovery::Metadata;
 use super::id_token::{OtherClaims, verify};
-use super::{OidcError, describe};
-use crate::http::App;
-use crate::monitoring::{ExternalClients, ExternalError};
+use crate::context::{Context, ExternalClients, ExternalError};
 
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// The cluster as a client of the provider at which users log in.
 pub(crate) struct UserLogin<'a> {
-    app: &'a App,
+    context: &'a Context,
+    discovery: &'a Discovery,
     provider: &'a UserProvider,
     metadata: Arc<Metadata>,
     client: CoreClient<EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointSet>,
@@ -42,8 +42,13 @@ pub(crate) enum DevicePoll {
 
 impl<'a> UserLogin<'a> {
     /// Discovers the provider. Without a `secret`, the cluster is a public client.
-    pub(crate) async fn new(app: &'a App, provider: &'a UserProvider, secret: Option<&str>) -> Result<Self, OidcError> {
-        let metadata = app.discovery.get(&app.monitoring.outside, &provider.issuer).await?;
+    pub(crate) async fn new(
+        context: &'a Context,
+        discovery: &'a Discovery,
+        provider: &'a UserProvider,
+        secret: Option<&str>,
+    ) -> Result<Self, OidcError> {
+        let metadata = discovery.get(&context.outside, &provider.issuer).await?;
         let id = ClientId::new(provider.client_id.clone());
         let mut client = CoreClient::new(id, metadata.issuer.clone(), metadata.keys.clone())
             .set_token_uri(metadata.token_endpoint.clone().ok_or_else(|| missing("token"))?);
@@ -54,7 +59,7 @@ impl<'a> UserLogin<'a> {
         if supports("client_secret_post") && !supports("client_secret_basic") {
             client = client.set_auth_type(AuthType::RequestBody);
         }
-        Ok(Self { app, provider, metadata, client })
+        Ok(Self { context, discovery, provider, metadata, client })
     }
 
     /// Returns the authorization URL, without the parameters that a client chooses for each login.
@@ -128,7 +133,7 @@ impl<'a> UserLogin<'a> {
         let issuer = TrustedIssuer::from(self.provider);
         let id_token =
             tokens.id_token().ok_or_else(|| OidcError::Provider("the token endpoint returned no ID token".into()))?;
-        let mut claims = verify(self.app, issuer, &id_token.to_string(), nonce).await?;
+        let mut claims = verify(self.context, self.discovery, issuer, &id_token.to_string(), nonce).await?;
         // By the standard, the claims of scopes come from the UserInfo endpoint. Many providers put them into the ID token instead.
         if issuer.tested_claims(&claims).values().any(Option::is_none) {
             match self.user_info(tokens, claims["sub"].as_str().unwrap_or_default()).await {
@@ -159,7 +164,7 @@ impl<'a> UserLogin<'a> {
     }
 
     fn http(&self) -> &ExternalClients {
-        &self.app.monitoring.outside
+        &self.context.outside
     }
 }
 

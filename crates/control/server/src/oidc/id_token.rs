@@ -1,5 +1,6 @@
 //! Validation of ID tokens (OpenID Connect Core 1.0, section 3.1.3.7).
 
+use super::{Discovery, OidcError, describe};
 use icefield_api::{CiProvider, TrustedIssuer};
 use openidconnect::core::{
     CoreGenderClaim, CoreIdTokenVerifier, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm,
@@ -9,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::discovery::Metadata;
-use super::{OidcError, describe};
-use crate::http::App;
+use crate::context::Context;
 
 /// The tolerance for `nbf`, in seconds.
 const CLOCK_SKEW: u64 = 60;
@@ -38,7 +38,8 @@ pub(crate) fn select_provider<'a>(providers: &'a [CiProvider], token: &str) -> R
 
 /// Checks a token's signature, issuer, audience and validity, and its nonce if one is given. Returns its claims as a JSON object.
 pub(crate) async fn verify(
-    app: &App,
+    context: &Context,
+    discovery: &Discovery,
     issuer: TrustedIssuer<'_>,
     token: &str,
     nonce: Option<&Nonce>,
@@ -55,13 +56,13 @@ pub(crate) async fn verify(
             None => token.claims(&verifier, any_nonce),
         }
     };
-    let http = &app.monitoring.outside;
-    let mut result = check(&*app.discovery.get(http, issuer.url).await?);
+    let http = &context.outside;
+    let mut result = check(&*discovery.get(http, issuer.url).await?);
     if let Err(ClaimsVerificationError::SignatureVerification(_)) = result {
-        result = check(&*app.discovery.refresh(http, issuer.url).await?);
+        result = check(&*discovery.refresh(http, issuer.url).await?);
     }
     let claims = serde_json::to_value(result.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
-    let latest_start = app.clock.now().millis() / 1_000 + CLOCK_SKEW;
+    let latest_start = context.clock.now().millis() / 1_000 + CLOCK_SKEW;
     if claims["nbf"].as_f64().is_some_and(|start| start > latest_start as f64) {
         return Err(OidcError::IdToken("the token is not valid yet".into()));
     }

@@ -14,8 +14,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Relay;
 use super::waiters::Waiters;
-use crate::http::{ApiError, App, MAX_AGENT_WAIT};
+use crate::error::ApiError;
+use crate::relay::MAX_AGENT_WAIT;
 
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]
@@ -38,20 +40,28 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
     /// Waits until the table has changes for `watch`, or its timeout expires.
-    pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EncodedEndpointUpdate, ApiError> {
-        self.subscribe(&*app.group.state().await, &mut watch);
+    pub(crate) async fn watch(
+        &self,
+        relay: &Relay,
+        mut watch: EndpointWatch,
+    ) -> Result<EncodedEndpointUpdate, ApiError> {
+        self.subscribe(&*relay.context.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
         let mut waiter = self.waiters.add((), move |table| table.has_changed(&own));
         if !self.table.borrow().as_ref().is_some_and(|table| table.has_changed(&watch)) {
-            let mut shutdown_signal = app.shutdown_signal.clone();
+            let mut shutdown_signal = relay.context.shutdown_signal.clone();
             tokio::select! {
                 _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.wait_for_wakeup()) => {}
                 () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
             }
         }
-        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()))?;
-        Ok(app.compute_limit.run(|| table.updates_for(&watch)).await)
+        let table = self
+            .table
+            .borrow()
+            .clone()
+            .ok_or_else(|| ApiError::leaderless(&relay.context.peer_reports.unreachable()))?;
+        Ok(relay.compute_limit.run(|| table.updates_for(&watch)).await)
     }
 
     /// Subscribes the table to the services of `watch`. Unknown names are dropped.
@@ -97,16 +107,16 @@ impl EndpointFeed {
 
 /// Keeps the table up to date from the first request on; never returns.
 #[tracing::instrument(name = "endpoint_cache", skip_all)]
-pub(super) async fn maintain(app: Arc<App>) {
-    app.relay.endpoints.cache_miss.notified().await;
-    let mut leaders = app.group.leader();
+pub(super) async fn maintain(relay: Arc<Relay>) {
+    relay.endpoints.cache_miss.notified().await;
+    let mut leaders = relay.context.group.leader();
     loop {
         let leader = leaders.borrow_and_update().clone();
-        let table = app.relay.endpoints.table.borrow().clone().unwrap_or_default();
+        let table = relay.endpoints.table.borrow().clone().unwrap_or_default();
         let maintain = async {
             match &leader {
-                Leader::Me(_) => compute(&app, table).await,
-                Leader::Other(member) => copy(&app, member, table).await,
+                Leader::Me(_) => compute(&relay, table).await,
+                Leader::Other(member) => copy(&relay, member, table).await,
                 Leader::Unknown => std::future::pending().await,
             }
         };
@@ -118,9 +128,9 @@ pub(super) async fn maintain(app: Arc<App>) {
 }
 
 /// Mirrors the leader's table.
-async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
-    let feed = &app.relay.endpoints;
-    let client = Client::over(app.http.clone(), [leader.api.clone()]);
+async fn copy(relay: &Relay, leader: &Member, mut table: EndpointTable) {
+    let feed = &relay.endpoints;
+    let client = Client::over(relay.context.http.clone(), [leader.api.clone()]);
     loop {
         let subscriptions = feed.active_subscriptions(&mut table);
         let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(subscriptions) };
@@ -142,19 +152,21 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
 }
 
 /// Computes the table until this server loses leadership.
-async fn compute(app: &Arc<App>, mut table: EndpointTable) {
-    let feed = &app.relay.endpoints;
-    app.catalog_updater.await_reports().await;
-    let mut changes = app.group.changes();
-    let mut observation_changes = app.leader_state.observation_changes();
+async fn compute(relay: &Arc<Relay>, mut table: EndpointTable) {
+    let feed = &relay.endpoints;
+    relay.catalog_updater.await_reports().await;
+    let mut changes = relay.context.group.changes();
+    let mut observation_changes = relay.context.leader_state.observation_changes();
     let mut before: Option<Arc<State>> = None;
     loop {
         changes.borrow_and_update();
         observation_changes.borrow_and_update();
-        let state = app.group.state().await;
+        let state = relay.context.group.state().await;
         let started = Instant::now();
-        let changed =
-            app.leader_state.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
+        let changed = relay
+            .context
+            .leader_state
+            .observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
         let Ok(changed) = changed.await else { return };
         let changed = if before.is_some() { changed } else { None };
         if before.as_ref().is_none_or(|before| before.basis != state.basis) {
@@ -169,7 +181,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         for some in due.chunks(16) {
             let some = some.to_vec();
             let state = Arc::clone(&state);
-            let seen = app.leader_state.hold().await;
+            let seen = relay.context.leader_state.hold().await;
             let lists = move || {
                 let seen = seen.as_ref()?;
                 Some(

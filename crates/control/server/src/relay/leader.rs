@@ -13,8 +13,11 @@ use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
-use crate::http::{ApiError, App, blocking, outcome_to_result, take_sample};
+use super::Relay;
+use crate::blocking::blocking;
+use crate::error::{ApiError, outcome_to_result};
 use crate::leader_state::LeaseTerms;
+use crate::monitoring::take_sample;
 
 /// The largest batch that is handled without another thread.
 const MAX_INLINE_BATCH: usize = 8;
@@ -24,12 +27,12 @@ const MAX_INLINE_BATCH: usize = 8;
 ///
 /// # Errors
 /// This server is not the leader.
-pub(crate) async fn handle_batch(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
+pub(crate) async fn handle_batch(relay: &Arc<Relay>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
     let RelayBatch { liveness, messages, handover } = batch;
-    let mut seen = app.leader_state.hold().await;
-    let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
+    let mut seen = relay.context.leader_state.hold().await;
+    let intake = BatchContext::new(relay, liveness.as_ref().map(|liveness| liveness.session)).await;
     let is_small = messages.len() + handover.len() <= MAX_INLINE_BATCH;
-    let leader_state = Arc::clone(&app.leader_state);
+    let leader_state = Arc::clone(&relay.context.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
         let continues = liveness.is_some_and(|liveness| seen.renew_session(&liveness, intake.now));
@@ -43,7 +46,7 @@ pub(crate) async fn handle_batch(app: &Arc<App>, batch: RelayBatch) -> Result<Re
     };
     let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(ApiError::not_leader)?;
     let responses = taken.into_iter().map(|(taken, node)| async move {
-        let answer = async { complete(app, &node, taken?).await };
+        let answer = async { complete(relay, &node, taken?).await };
         answer.await.unwrap_or_else(|failure| NodeResponse::Rejected(failure.into_body()))
     });
     Ok(RelayResponse { responses: join_all(responses).await, continues })
@@ -52,19 +55,19 @@ pub(crate) async fn handle_batch(app: &Arc<App>, batch: RelayBatch) -> Result<Re
 /// Handles a keepalive without batching, if this server is the leader of a small fleet and would not block.
 ///
 /// It does not queue for the observations: the leader's loop would then wait behind the threads that serve everybody.
-pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
-    if !matches!(*app.group.leader().borrow(), Leader::Me(_)) {
+pub(crate) async fn leader_reply(relay: &Relay, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
+    if !matches!(*relay.context.group.leader().borrow(), Leader::Me(_)) {
         return None;
     }
-    let mut seen = app.leader_state.try_lock_observations()?;
+    let mut seen = relay.context.leader_state.try_lock_observations()?;
     let seen = seen.as_mut()?;
-    let intake = BatchContext::new(app, None).await;
+    let intake = BatchContext::new(relay, None).await;
     if heartbeat_interval(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str())
     {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
-    app.leader_state.publish(seen);
+    relay.context.leader_state.publish(seen);
     match taken {
         Ok(DeferredWork::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
         _ => None,
@@ -89,10 +92,16 @@ enum DeferredWork {
 }
 
 impl BatchContext {
-    async fn new(app: &App, session: Option<u64>) -> Self {
-        let state = app.group.state().await;
-        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
-        Self { config: app.leader_state.config(&state), state, session, servers, now: app.clock.now() }
+    async fn new(relay: &Relay, session: Option<u64>) -> Self {
+        let state = relay.context.group.state().await;
+        let servers = relay.context.membership.borrow().as_ref().map(|membership| membership.revision);
+        Self {
+            config: relay.context.leader_state.config(&state),
+            state,
+            session,
+            servers,
+            now: relay.context.clock.now(),
+        }
     }
 
     fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<DeferredWork, ApiError> {
@@ -154,21 +163,23 @@ impl BatchContext {
     }
 }
 
-async fn complete(app: &App, node: &Name, remainder: DeferredWork) -> Result<NodeResponse, ApiError> {
+async fn complete(relay: &Relay, node: &Name, remainder: DeferredWork) -> Result<NodeResponse, ApiError> {
     let (mut reply, registration) = match remainder {
         DeferredWork::Nothing(answer) => return Ok(answer),
-        DeferredWork::Sample(sample) => return Ok(NodeResponse::Sampled(take_sample(app, node, *sample).await)),
+        DeferredWork::Sample(sample) => {
+            return Ok(NodeResponse::Sampled(take_sample(&relay.monitoring, node, *sample).await));
+        }
         DeferredWork::Consensus(reply, registration) => (reply, registration),
     };
     if let Some(command) = registration {
-        outcome_to_result(app.group.propose(*command).await?)?;
+        outcome_to_result(relay.context.group.propose(*command).await?)?;
     }
-    if app.group.state().await.has_singletons(node.as_str()) {
+    if relay.context.group.state().await.has_singletons(node.as_str()) {
         LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } =
-            app.leader_state.grant_lease(node).await?;
+            relay.context.leader_state.grant_lease(node).await?;
     }
     // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =
-        app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
+        relay.context.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
     Ok(NodeResponse::Accepted(reply))
 }

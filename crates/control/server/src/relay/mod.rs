@@ -35,11 +35,19 @@ use self::network::NetworkFeed;
 use self::queue::{MessageQueue, Pending};
 use self::retained::RetainedReports;
 use self::waiters::Waiters;
-use crate::http::{ApiError, App};
+use crate::catalog_updater::CatalogUpdater;
+use crate::compute_limit::ComputeLimit;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::monitoring::Monitoring;
 
 /// The requests of this server's agents that wait for the leader or for a change.
-#[derive(Default)]
 pub(crate) struct Relay {
+    context: Arc<Context>,
+    pub(crate) catalog_updater: Arc<CatalogUpdater>,
+    /// Receives the samples of nodes.
+    monitoring: Arc<Monitoring>,
+    compute_limit: Arc<ComputeLimit>,
     /// The keepalives. They are batched separately, so that lease renewals never wait behind registrations.
     leases: MessageQueue,
     /// The reports and the samples.
@@ -52,6 +60,9 @@ pub(crate) struct Relay {
     pub(crate) network: NetworkFeed,
 }
 
+/// The maximum wait of an agent's long polls for its node config and endpoints. A large fleet would otherwise poll thousands of times a
+/// second.
+pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 /// The batch interval while this server has delegated nodes.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
@@ -61,20 +72,39 @@ const BUSY_BATCH_SIZE: usize = 6;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Relay {
+    pub(crate) fn new(
+        catalog_updater: Arc<CatalogUpdater>,
+        monitoring: Arc<Monitoring>,
+        compute_limit: Arc<ComputeLimit>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(&monitoring.context),
+            catalog_updater,
+            monitoring,
+            compute_limit,
+            leases: Default::default(),
+            reports: Default::default(),
+            delegated: Default::default(),
+            retained: Default::default(),
+            config_waiters: Default::default(),
+            endpoints: Default::default(),
+            network: Default::default(),
+        }
+    }
+
     /// Starts the tasks. Batches go to the leader through `http`. Work that scales with the fleet runs on the bulk runtime.
-    pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
-        tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
-        tasks.spawn_on(forward_reports(Arc::clone(app), http.clone()), &runtimes.control);
-        tasks.spawn_on(retained::run(Arc::clone(app), http), &runtimes.control);
-        tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
-        tasks.spawn_on(endpoints::maintain(Arc::clone(app)), &runtimes.bulk);
-        tasks.spawn_on(network::maintain(Arc::clone(app)), &runtimes.bulk);
+    pub(crate) fn start(self: &Arc<Self>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
+        tasks.spawn_on(forward_leases(Arc::clone(self), http.clone()), &runtimes.control);
+        tasks.spawn_on(forward_reports(Arc::clone(self), http.clone()), &runtimes.control);
+        tasks.spawn_on(retained::run(Arc::clone(self), http), &runtimes.control);
+        tasks.spawn_on(announce_configs(Arc::clone(self)), &runtimes.bulk);
+        tasks.spawn_on(endpoints::maintain(Arc::clone(self)), &runtimes.bulk);
+        tasks.spawn_on(network::maintain(Arc::clone(self)), &runtimes.bulk);
     }
 
     /// Returns the leader's response to a message of `bytes` bytes.
     pub(crate) async fn forward_message(
         &self,
-        app: &App,
         node: Name,
         message: NodeMessage,
         bytes: usize,
@@ -82,11 +112,13 @@ impl Relay {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
         let response = queue.push(node, message, bytes)?;
         // An agent that gets no response fails over to another server, which only adds to the load.
-        let response = match max_wait(app).await {
-            Some(longest) => timeout(longest, response).await.map_err(|_| match *app.group.leader().borrow() {
-                Leader::Unknown => ApiError::leaderless(&app.peer_reports.unreachable()),
-                Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
-            })?,
+        let response = match max_wait(self).await {
+            Some(longest) => {
+                timeout(longest, response).await.map_err(|_| match *self.context.group.leader().borrow() {
+                    Leader::Unknown => ApiError::leaderless(&self.context.peer_reports.unreachable()),
+                    Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
+                })?
+            }
             None => response.await,
         };
         match response.map_err(|_| ApiError::shutting_down())?? {
@@ -98,16 +130,15 @@ impl Relay {
     /// Like [`Self::forward_message`] for a report, which is also retained in a large fleet.
     pub(crate) async fn forward_report(
         &self,
-        app: &App,
         node: Name,
         report: Box<Heartbeat>,
         bytes: usize,
     ) -> Result<NodeResponse, ApiError> {
         // The leader may act on it even if its response is lost, so the previous one is outdated in any case.
         self.retained.remove(&node);
-        let copy = max_wait(app).await.map(|_| report.clone());
+        let copy = max_wait(self).await.map(|_| report.clone());
         let received = Instant::now();
-        let response = self.forward_message(app, node.clone(), NodeMessage::Report(report), bytes).await?;
+        let response = self.forward_message(node.clone(), NodeMessage::Report(report), bytes).await?;
         if let Some(report) = copy {
             self.retained.insert(node, report, bytes, received);
         }
@@ -115,15 +146,19 @@ impl Relay {
     }
 
     /// Handles a keepalive locally, if the node is delegated to this server and nothing has changed.
-    pub(crate) async fn local_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
-        let state = app.group.state().await;
+    pub(crate) async fn local_reply(&self, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
+        let state = self.context.group.state().await;
         let record = state.nodes.get(node).filter(|record| record.started == alive.started && !record.lost)?;
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply =
-            self.delegated.lock().record_keepalive(node, alive, &app.group.leader().borrow(), Instant::now())?;
-        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
+        let reply = self.delegated.lock().record_keepalive(
+            node,
+            alive,
+            &self.context.group.leader().borrow(),
+            Instant::now(),
+        )?;
+        let servers = self.context.membership.borrow().as_ref().map(|membership| membership.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),
             trust: state.trust.mark,
@@ -135,16 +170,16 @@ impl Relay {
 
 /// Returns the time within which the agents of a large fleet need a response; `None` in a small one. They wait for a quarter of
 /// their lease, and new ones for three seconds.
-async fn max_wait(app: &App) -> Option<Duration> {
-    let state = app.group.state().await;
-    let config = app.leader_state.config(&state);
+async fn max_wait(relay: &Relay) -> Option<Duration> {
+    let state = relay.context.group.state().await;
+    let config = relay.context.leader_state.config(&state);
     let every = config.fleet_heartbeat_interval(&state);
     (every > config.heartbeat * 2).then(|| (every.duration() / 2).min(Duration::from_millis(2_500)))
 }
 
 #[tracing::instrument(name = "lease_relay", skip_all)]
-async fn forward_leases(app: Arc<App>, http: Http) {
-    let Relay { leases, delegated, .. } = &app.relay;
+async fn forward_leases(relay: Arc<Relay>, http: Http) {
+    let Relay { leases, delegated, .. } = &*relay;
     loop {
         if delegated.lock().is_empty() {
             leases.wait_until_nonempty().await;
@@ -152,37 +187,37 @@ async fn forward_leases(app: Arc<App>, http: Http) {
             // An empty batch is sent too, because it renews the leases of the delegated nodes.
             let _ = timeout(LIVENESS_INTERVAL, leases.wait_until_nonempty()).await;
         }
-        let leader = app.group.leader().borrow().clone();
+        let leader = relay.context.group.leader().borrow().clone();
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
         let liveness = Some(delegated.lock().liveness_report(Instant::now()));
         let mut batch = RelayBatch { liveness, messages, handover: Vec::new() };
-        let response = send(&app, &http, &leader, &mut batch).await;
+        let response = send(&relay, &http, &leader, &mut batch).await;
         match &response {
             Ok(response) => delegated.lock().accept(leader, confirmed, response, Instant::now()),
             Err(_) => *delegated.lock() = DelegatedNodes::default(),
         }
-        finish(&app, leases, batch, pending, response).await;
+        finish(&relay, leases, batch, pending, response).await;
     }
 }
 
 #[tracing::instrument(name = "report_relay", skip_all)]
-async fn forward_reports(app: Arc<App>, http: Http) {
-    let reports = &app.relay.reports;
+async fn forward_reports(relay: Arc<Relay>, http: Http) {
+    let reports = &relay.reports;
     loop {
         reports.wait_until_nonempty().await;
-        let leader = app.group.leader().borrow().clone();
+        let leader = relay.context.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
         let mut batch = RelayBatch { messages, ..RelayBatch::default() };
-        let response = send(&app, &http, &leader, &mut batch).await;
-        finish(&app, reports, batch, pending, response).await;
+        let response = send(&relay, &http, &leader, &mut batch).await;
+        finish(&relay, reports, batch, pending, response).await;
     }
 }
 
 /// Gives the agents their responses. After a failure, their messages wait for the next leader, but not for long.
 async fn finish(
-    app: &App,
+    relay: &Relay,
     queue: &MessageQueue,
     batch: RelayBatch,
     pending: Vec<Pending>,
@@ -197,19 +232,24 @@ async fn finish(
             }
         }
         Err(_) => {
-            let failure = || ApiError::leaderless(&app.peer_reports.unreachable());
-            queue.requeue(batch.messages, pending, app.timings.leader_timeout, failure);
+            let failure = || ApiError::leaderless(&relay.context.peer_reports.unreachable());
+            queue.requeue(batch.messages, pending, relay.context.timings.leader_timeout, failure);
             sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Sends a batch to the leader. If that is this server, the messages are moved out of the batch.
-async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayResponse, ApiError> {
-    let mut leaders = app.group.leader();
+async fn send(
+    relay: &Arc<Relay>,
+    http: &Http,
+    leader: &Leader,
+    batch: &mut RelayBatch,
+) -> Result<RelayResponse, ApiError> {
+    let mut leaders = relay.context.group.leader();
     let answer = async {
         match leader {
-            Leader::Me(_) => handle_batch(app, std::mem::take(batch)).await,
+            Leader::Me(_) => handle_batch(relay, std::mem::take(batch)).await,
             Leader::Other(member) => {
                 let client = Client::over(http.clone(), [member.api.clone()]);
                 client.call(RelayOperation, [], batch).await.map_err(|error| {
@@ -228,15 +268,15 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
 }
 
 /// Wakes the long polls whose node configs have changed.
-async fn announce_configs(app: Arc<App>) {
-    let mut changes = app.group.changes();
+async fn announce_configs(relay: Arc<Relay>) {
+    let mut changes = relay.context.group.changes();
     let mut nodes = Default::default();
     let mut unreachable = Vec::new();
     loop {
         changes.borrow_and_update();
-        let state = app.group.state().await;
+        let state = relay.context.group.state().await;
         for node in changed_keys(&nodes, &state.nodes).chain(&unreachable) {
-            app.relay.config_waiters.wake(node, &state);
+            relay.config_waiters.wake(node, &state);
         }
         nodes = state.nodes.clone();
         unreachable = state.unreachable.keys().cloned().collect();

@@ -10,7 +10,9 @@ use icefield_spec::Name;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::http::{ApiError, App, MAX_AGENT_WAIT};
+use super::Relay;
+use crate::error::ApiError;
+use crate::relay::MAX_AGENT_WAIT;
 
 /// The pause after a change for each agent that watches, since each needs its view computed.
 const PAUSE_PER_WATCHER: Duration = Duration::from_millis(1);
@@ -21,12 +23,17 @@ pub(crate) struct NetworkFeed(watch::Sender<Arc<Topology>>);
 
 impl NetworkFeed {
     /// Waits until the view of `node` supersedes the one that its agent has, or the timeout expires.
-    pub(crate) async fn watch(&self, app: &App, node: &Name, watch: NetworkWatch) -> Result<NetworkUpdate, ApiError> {
+    pub(crate) async fn watch(
+        &self,
+        relay: &Relay,
+        node: &Name,
+        watch: NetworkWatch,
+    ) -> Result<NetworkUpdate, ApiError> {
         let deadline = Instant::now() + watch.wait.duration().min(MAX_AGENT_WAIT);
         let mut topologies = self.0.subscribe();
-        let mut shutdown_signal = app.shutdown_signal.clone();
+        let mut shutdown_signal = relay.context.shutdown_signal.clone();
         loop {
-            let view = app.compute_limit.run(|| {
+            let view = relay.compute_limit.run(|| {
                 let topology = Arc::clone(&topologies.borrow_and_update());
                 topology.view(node)
             });
@@ -46,14 +53,14 @@ impl NetworkFeed {
 
 /// Keeps the topology up to date. It does so even while nobody watches, to know the terminating replicas after a failover.
 #[tracing::instrument(name = "network_topology", skip_all)]
-pub(super) async fn maintain(app: Arc<App>) {
-    let NetworkFeed(feed) = &app.relay.network;
-    let mut changes = app.group.changes();
+pub(super) async fn maintain(relay: Arc<Relay>) {
+    let NetworkFeed(feed) = &relay.network;
+    let mut changes = relay.context.group.changes();
     loop {
         changes.borrow_and_update();
-        let state = app.group.state().await;
+        let state = relay.context.group.state().await;
         let current = Arc::clone(&feed.borrow());
-        let now = app.clock.now();
+        let now = relay.context.clock.now();
         if current.is_outdated(&state, now) {
             let started = Instant::now();
             match blocking(move || current.next(state, now)).await {
@@ -66,7 +73,7 @@ pub(super) async fn maintain(app: Arc<App>) {
             // A reference would make the next command copy the state.
             drop(state);
         }
-        let expires_in = feed.borrow().expiry().map(|expiry| (expiry - app.clock.now()).duration());
+        let expires_in = feed.borrow().expiry().map(|expiry| (expiry - relay.context.clock.now()).duration());
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep(expires_in.unwrap_or_default()), if expires_in.is_some() => {}

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::http::ApiError;
+use crate::error::ApiError;
 
 /// Messages that wait for the next batch. Those that come while one is in progress share the next, so the leader's speed sets the rate.
 #[derive(Default)]

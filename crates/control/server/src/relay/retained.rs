@@ -14,8 +14,7 @@ use icefield_spec::Name;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::send;
-use crate::http::App;
+use super::{Relay, send};
 
 /// The time after which the report of an agent that has left this server is dropped. It exceeds the longest heartbeat interval.
 const TTL: Duration = Duration::from_secs(60);
@@ -81,17 +80,17 @@ impl RetainedReports {
 
 /// Hands the reports over to each new leader, and drops expired ones. Returns only when Raft shuts down.
 #[tracing::instrument(name = "report_handover", skip_all)]
-pub(super) async fn run(app: Arc<App>, http: Http) {
-    let mut leaders = app.group.leader();
+pub(super) async fn run(relay: Arc<Relay>, http: Http) {
+    let mut leaders = relay.context.group.leader();
     loop {
         let leader = leaders.borrow_and_update().clone();
         let serve = async {
             if leader != Leader::Unknown {
-                hand_over(&app, &http, &leader).await;
+                hand_over(&relay, &http, &leader).await;
             }
             loop {
                 sleep(TTL).await;
-                app.relay.retained.0.lock().retain(|_, last| last.confirmed.elapsed() < TTL);
+                relay.retained.0.lock().retain(|_, last| last.confirmed.elapsed() < TTL);
             }
         };
         tokio::select! {
@@ -102,18 +101,18 @@ pub(super) async fn run(app: Arc<App>, http: Http) {
 }
 
 /// Sends one batch at a time, so that the leader's speed sets the rate.
-async fn hand_over(app: &Arc<App>, http: &Http, leader: &Leader) {
-    let retained = &app.relay.retained;
+async fn hand_over(relay: &Arc<Relay>, http: &Http, leader: &Leader) {
+    let retained = &relay.retained;
     let mut nodes: Vec<Name> = retained.0.lock().keys().cloned().collect();
     // An agent that has moved to another server no longer waits for its config here.
-    nodes.retain(|node| app.relay.config_waiters.contains(node));
+    nodes.retain(|node| relay.config_waiters.contains(node));
     // The leader stores them by name.
     nodes.sort_unstable();
     let mut nodes = nodes.as_slice();
     let deadline = Instant::now() + TTL;
     while !nodes.is_empty() && Instant::now() < deadline {
         let (handover, rest) = retained.batch(nodes);
-        match send(app, http, leader, &mut RelayBatch { handover, ..RelayBatch::default() }).await {
+        match send(relay, http, leader, &mut RelayBatch { handover, ..RelayBatch::default() }).await {
             Ok(_) => nodes = rest,
             Err(_) => sleep(RETRY_DELAY).await,
         }

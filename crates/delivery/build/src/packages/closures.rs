@@ -57,7 +57,7 @@ pub async fn publish(
 }
 
 /// Like [`publish`], for one closure.
-pub(crate) async fn publish_closure(
+pub async fn publish_closure(
     client: &Client,
     (nix, packages): (&Nix, &Packages),
     root: &StorePath,

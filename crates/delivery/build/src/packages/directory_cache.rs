@@ -19,7 +19,7 @@ use crate::BuildListener;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates the directory `to` with the contents of `path`. Returns false if the cluster lacks it. The download is staged in `scratch`.
-pub(crate) async fn fetch(client: &Client, path: &StorePath, scratch: &Path, to: &Path) -> Result<bool, CommandError> {
+pub async fn fetch(client: &Client, path: &StorePath, scratch: &Path, to: &Path) -> Result<bool, CommandError> {
     let Some(manifest) = find(client, path).await? else { return Ok(false) };
     let Some(info) = manifest_narinfos(&manifest)?.into_iter().find(|info| info.path == *path) else {
         return Ok(false);
@@ -40,7 +40,7 @@ pub(crate) async fn fetch(client: &Client, path: &StorePath, scratch: &Path, to:
 }
 
 /// Uploads the directory `from` as `path`, or resets its age if the cluster has it. The upload is staged in `scratch`.
-pub(crate) async fn store(
+pub async fn store(
     client: &Client,
     path: &StorePath,
     from: &Path,

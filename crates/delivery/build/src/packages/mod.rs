@@ -3,7 +3,7 @@
 pub(crate) mod binds;
 mod closures;
 mod directory;
-pub(crate) mod directory_cache;
+pub mod directory_cache;
 mod download;
 mod send;
 
@@ -16,8 +16,7 @@ use icefield_command::environment::user_state_dir;
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
 pub use self::binds::upload as upload_binds;
-pub(crate) use self::closures::publish_closure;
-pub use self::closures::{closures_of, local_manifest, publish};
+pub use self::closures::{closures_of, local_manifest, publish, publish_closure};
 pub use self::directory::within;
 pub use self::send::{SendError, send, send_from};
 use crate::BuildFailure;

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use icefield_api::FilePart;
 use icefield_cache::Packages;
 use icefield_client::{Client, ClientError};
-use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_spec::{Spec, StorePath};
 
@@ -38,7 +37,7 @@ impl From<SendError> for CommandError {
 
 /// Uploads the local packages of `spec` that the cluster lacks. `report` receives a progress line for each.
 pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
-    let paths = packages_of(spec);
+    let paths = spec.packages();
     if paths.is_empty() {
         return Ok(());
     }

@@ -1,6 +1,7 @@
 use futures_util::future::join_all;
-use icefield_cache::{Security, StoreDir, certificate_config, public_config};
+use icefield_cache::{Security, StoreDir};
 use icefield_client::{Http, HttpOptions};
+use icefield_pki::{certificate_config, public_config};
 use tempfile::tempdir;
 
 use crate::serving::{SamplePath, TestServer, cache, certificates, directory, noise};

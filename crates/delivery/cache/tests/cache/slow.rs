@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_cache::{Security, StoreDir, certificate_config, public_config};
+use icefield_cache::{Security, StoreDir};
 use icefield_client::{Http, HttpOptions};
+use icefield_pki::{certificate_config, public_config};
 use tempfile::{TempDir, tempdir};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

@@ -77,7 +77,7 @@ fn a_moved_replica_changes_two_nodes_and_its_endpoints() {
     let spec = shop(true);
     let before = plans(&spec);
     let mut after = before.clone();
-    let store = icefield_placement::ReplicaId::new(name("store"), ReplicaIndex::new(0));
+    let store = icefield_plan::ReplicaId::new(name("store"), ReplicaIndex::new(0));
     let replica = after[1].replicas.remove(&store).expect("it is there");
     let unit = after[1].units.remove(&replica.revision).expect("it is there");
     after[3].units.insert(replica.revision, unit);

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use icefield_api::operations::{GetHostKeySeed, IssueGitCertificate};
 use icefield_api::{GitCertificateRequest, GitCredential, SecretValue};
-use icefield_cache::certificate_config;
 use icefield_client::ClientError;
 use icefield_command::CommandError;
 use icefield_listen::Security;
 use icefield_pki::KeyPair;
+use icefield_pki::certificate_config;
 use parking_lot::Mutex;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};

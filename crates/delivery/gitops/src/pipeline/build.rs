@@ -12,7 +12,6 @@ use icefield_build::packages::{publish, send_from};
 use icefield_build::{BuildSecrets, ImagePins};
 use icefield_cache::Packages;
 use icefield_client::ClientError;
-use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_command::client::{applied_spec, is_dev_cluster};
 use icefield_compose::propose::Exposure;
@@ -116,7 +115,7 @@ impl Pipeline<'_> {
         let spec = if commit.stack.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
         let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
-        if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {
+        if let Some(foreign) = spec.packages().into_iter().find(|path| !received.contains(path)) {
             return Err(CommandError::new(format!("package {} was not built from this commit", foreign.short())));
         }
         if !is_dry_run {

@@ -9,7 +9,6 @@ use icefield_api::{
 };
 use icefield_build::redact;
 use icefield_client::LogRequest;
-use icefield_cluster::state::packages_of;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
 use icefield_command::exit_code::FAILED;
@@ -66,7 +65,7 @@ impl Pipeline<'_> {
         before: Option<&Release>,
         waiting: WaitOptions,
     ) -> Result<StateVersion, CommandError> {
-        self.send(packages_of(&request.spec))?;
+        self.send(request.spec.packages())?;
         if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(crate::PushError::Cancelled.into());
         }

@@ -9,7 +9,6 @@ use std::process::Command;
 
 use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
 use icefield_build::{BuildListener, BuildOptions, BuildSecrets, ImagePins, Scope, mounted_secrets, packages};
-use icefield_cluster::state::packages_of;
 use icefield_command::environment::{own_binary, path_in_repository};
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_compose::compose::{FILE_NAMES, ProjectFiles};
@@ -143,7 +142,7 @@ pub fn run_build(
     export_closures(&mut spec, &build)?;
     let packed = packages::open()?;
     let mut files = Vec::new();
-    for path in packages_of(&spec) {
+    for path in spec.packages() {
         let name = path.base_name().parse().map_err(io::Error::other)?;
         files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
     }

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::pool_image::PoolImage;
 use icefield_api::{ApplyRequest, NodeState, PoolLimit};
-use icefield_build::pool_image::PoolImage;
 use icefield_client::Client;
 use icefield_command::client::NO_WAIT;
 use icefield_command::paint::one_line;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use icefield_build::pool_image::PoolImage;
+use crate::pool_image::PoolImage;
 use icefield_client::Client;
 use icefield_command::environment::{own_binary, runtime, user_state_dir};
 use icefield_command::{CommandError, Reporter};

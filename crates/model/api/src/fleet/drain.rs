@@ -1,4 +1,4 @@
-use icefield_placement::{Exclusion, ReplicaId};
+use icefield_plan::{Exclusion, ReplicaId};
 use icefield_spec::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_plan::{Endpoint, GenerationNumber, NodeLink};
 use icefield_spec::{Bytes, Cpu, Host, Millis, Name, PortRange, Revision, ServiceName, Timestamp};
 use schemars::JsonSchema;

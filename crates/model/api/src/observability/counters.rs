@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_spec::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

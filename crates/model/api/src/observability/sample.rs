@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_spec::{Flow, MetricsEndpoint, Millis, RoutedRequests, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_spec::{Bytes, Millis, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

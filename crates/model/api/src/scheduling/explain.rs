@@ -1,4 +1,4 @@
-use icefield_placement::Explanation;
+use icefield_plan::Explanation;
 use icefield_spec::ServiceName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

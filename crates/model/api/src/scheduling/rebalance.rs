@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_placement::Change;
+use icefield_plan::Change;
 use icefield_spec::{Millis, Name, ServiceName, Size, SolverChoice, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,14 +42,15 @@ pub struct RebalanceProblemRequest {
 
 /// The placement problem in the form that the servers' own solvers get.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct RebalanceProblem {
+#[schemars(bound = "")]
+pub struct RebalanceProblem<P = Box<serde_json::value::RawValue>> {
     /// The schema version of the response.
     pub schema: u32,
     /// The inputs that the problem was made from. Send them back with a layout.
     pub basis: ProblemBasis,
     /// The nodes, replicas, rules and costs, all by index. The type `Problem` of the crate `icefield-optimizer` defines the fields.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
-    pub problem: icefield_optimizer::Problem,
+    pub problem: P,
     /// The current layout: for each of `problem.replicas`, an index into `problem.nodes`, or null if it is unplaced.
     pub layout: Vec<Option<u32>>,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_placement::ReplicaId;
+use icefield_plan::ReplicaId;
 use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId, VolumeSend};
 use icefield_spec::{Name, Revision};
 use schemars::JsonSchema;

@@ -210,6 +210,11 @@ impl Run {
         packages.chain(images).chain(self.closures().into_iter().flat_map(Closures::values))
     }
 
+    /// Returns those of the [`Self::paths`] that are packages in the cluster, rather than Nix closures.
+    pub fn stored_packages(&self) -> impl Iterator<Item = &StorePath> {
+        self.paths().filter(|path| path.is_package())
+    }
+
     /// Returns the system types that all of its images and closures exist for; `None` if it has none, and so runs on any.
     pub fn systems(&self) -> Option<BTreeSet<String>> {
         let closures = self.closures().filter(|closures| !closures.is_empty());

@@ -9,7 +9,6 @@ use super::preparations::PreparedUnit;
 use super::server_link::ServerLink;
 use super::{AgentLoop, RenderedFiles};
 use crate::closures::FetchedClosure;
-use crate::core::{CheckKind, CheckResult};
 use crate::disk_guard::DiskVerdict;
 use crate::driver_checks::DriverResults;
 use crate::host::FirewallState;
@@ -19,9 +18,10 @@ use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
 use crate::servers::AckedHeartbeat;
 use crate::volumes::Scan;
+use icefield_agent_core::{CheckKind, CheckResult};
 
 /// An event that one of the agent's tasks reports to its loop.
-pub(crate) enum AgentEvent {
+pub(super) enum AgentEvent {
     /// A replica has started, exited or failed to start.
     Run(TaggedRunEvent),
     /// A health check has completed.
@@ -66,15 +66,8 @@ pub(crate) enum AgentEvent {
     LogSinkReported(SinkReport),
 }
 
-impl AgentEvent {
-    /// Reports this event to the loop. If the loop has exited, nobody needs it any more.
-    pub(crate) fn send_to(self, events: &tokio::sync::mpsc::UnboundedSender<Self>) {
-        let _ = events.send(self);
-    }
-}
-
 /// A health check result, tagged with its run ID.
-pub(crate) struct HealthCheckEvent {
+pub(super) struct HealthCheckEvent {
     pub(super) id: ReplicaId,
     pub(super) run: u64,
     pub(super) kind: CheckKind,

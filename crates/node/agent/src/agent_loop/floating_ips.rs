@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_api::FloatingIpReport;
 use icefield_plan::{PlannedGateway, PlannedReplica, ReplicaId};
 use icefield_runtime::network::Ruleset;
-use icefield_runtime::time::Moment;
 use icefield_spec::{FloatingIp, Gateway};
 
 use super::AgentLoop;

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use icefield_runtime::time::Moment;
+use icefield_agent_core::Moment;
 
 /// The time for which a port is avoided after a process outside the cluster was found using it.
 const AVOID_TTL: Duration = Duration::from_secs(600);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use icefield_agent_core::{Moment, align_down};
 use icefield_cgroup::{cgroups_with_descendants, cgroups_without_group_oom, last_oom_victim, oom_kills};
-use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
 use crate::replica::Run;

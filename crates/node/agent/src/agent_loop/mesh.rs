@@ -1,7 +1,7 @@
 //! Derives the node's mesh config from its node config and its running replicas.
 
+use crate::host::shares_machine;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
@@ -61,11 +61,6 @@ fn published(address_book: Option<&AddressBook>) -> Arc<MeshTargets> {
 fn tcp_ports(node_config: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
     let udp: Vec<&Name> = node_config.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
     replica.ports.iter().filter(move |(name, _)| !udp.contains(name)).map(|(name, number)| (*number, name.clone()))
-}
-
-/// True for a node with a loopback address, which shares its machine and its firewall with other nodes.
-pub(crate) fn shares_machine(address: &str) -> bool {
-    address.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 impl AgentLoop {

@@ -21,10 +21,12 @@ mod system;
 mod tasks;
 mod volumes;
 
+use crate::outbox::Outbox;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
+use icefield_agent_core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use icefield_cgroup::Cgroups;
 use icefield_clock::ClockMonitor;
 use icefield_plan::{Generation, NodeLink};
@@ -32,19 +34,17 @@ use icefield_runtime::data::private;
 use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::driver::shut_down_drivers;
 use icefield_runtime::freeze::thaw_abandoned;
-use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
+use icefield_runtime::time::{Alarm, Uptime, unix_time};
 use icefield_spec::{ServiceName, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::event::AgentEvent;
-use self::event::HealthCheckEvent;
+use self::event::{AgentEvent, HealthCheckEvent};
 use self::firewall::NodeFirewall;
 use self::floating_ips::FloatingIps;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{OomChecks, watch_memory};
 use self::mesh::NodeMesh;
-pub(crate) use self::mesh::shares_machine;
 use self::network::NetworkHandle;
 use self::renderer::{RenderedFiles, Renderer};
 use self::requirements::Requirements;
@@ -60,7 +60,6 @@ use crate::backups::BackupTasks;
 use crate::backups::capture::{Capturer, VolumeGate};
 use crate::backups::dump::DumpLoads;
 use crate::backups::node_target::NodeTargetServer;
-use crate::core::{Action, InitialState, NodeState, NodeTarget, decide};
 use crate::discovery::Discovery;
 use crate::driver_checks::DriverResults;
 use crate::files::ReloadSchedule;
@@ -140,7 +139,7 @@ impl AgentLoop {
         let (sender, events) = mpsc::unbounded_channel();
         let context = log_sinks::context(&config);
         let store = VolumeStore::new(launcher.dirs.clone());
-        let holds = VolumeHolds::new(store.clone(), sender.clone());
+        let holds = VolumeHolds::new(store.clone(), Outbox::new(&sender, |()| AgentEvent::VolumesChanged));
         let gate = VolumeGate::default();
         Self {
             generation,
@@ -154,7 +153,7 @@ impl AgentLoop {
             foreign_ports: ForeignPorts::default(),
             sizes: resize::ResizeState::default(),
             archived_logs: ArchivedLogs::open(&launcher.dirs, config.archived_logs),
-            log_sinks: LogSinks::new(launcher.dirs.clone(), context, sender.clone()),
+            log_sinks: LogSinks::new(launcher.dirs.clone(), context, Outbox::new(&sender, AgentEvent::LogSinkReported)),
             system: NodeSystem::new(activation),
             mesh: NodeMesh::open(&launcher.dirs),
             demand: Vec::new(),
@@ -168,7 +167,7 @@ impl AgentLoop {
             dump_loads: DumpLoads::new(holds.clone(), config.shim_command.clone()),
             node_target: NodeTargetServer::new(&launcher.dirs),
             holds,
-            copies: Copies::new(store, config.security.clone(), sender.clone()),
+            copies: Copies::new(store, config.security.clone(), Outbox::new(&sender, AgentEvent::VolumeCopied)),
             backups: BackupTasks::default(),
             collector: Arc::new(collector),
             clock,
@@ -335,10 +334,7 @@ impl AgentLoop {
     /// Extends the fencing deadline of singletons to `until`.
     fn extend_deadline(&mut self, until: Uptime) {
         self.runs.extend_deadline(until);
-        // The servers renew the lease only while the node has singletons. One that started on the remainder of an old lease would be fenced
-        // before the next renewal, and a job would lose an attempt.
-        let left = until - Uptime::now();
-        self.state.allow_singletons_until(self.now() + left.duration() / 2);
+        self.state.extend_lease((until - Uptime::now()).duration(), self.now());
     }
 
     /// Reconciles: decides and executes actions until none is due. Returns when to do so again.

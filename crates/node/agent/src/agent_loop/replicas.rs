@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::renderer::RenderPurpose;
 use super::{AgentEvent, AgentLoop, HealthCheckEvent, watch_memory};
-use crate::core::{CheckResult, Event};
 use crate::files::{RenderedFile, TemplateRevision};
 use crate::replica::{RunEvent, TaggedRunEvent, used_ports_from};
+use icefield_agent_core::{CheckResult, Event};
 
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.
@@ -149,7 +149,7 @@ impl AgentLoop {
         let HealthCheckEvent { id, run, kind, result, health, has_no_listener, unit_failures } = event;
         let now = self.now();
         if let Some(run) = self.runs.get_by_run_id(&id, run) {
-            if kind == crate::core::CheckKind::Readiness {
+            if kind == icefield_agent_core::CheckKind::Readiness {
                 run.unit_failures = unit_failures;
                 run.startup = run.startup.after_check(result == CheckResult::Passed, has_no_listener, now);
                 run.on_readiness_check(result == CheckResult::Passed);

@@ -6,10 +6,10 @@ use icefield_plan::ReplicaId;
 use super::AgentLoop;
 use super::server_link::ServerLink;
 use crate::activation::ActivationInput;
-use crate::core::has_lost_endpoint;
 use crate::demand::DemandSource;
 use crate::replica::Startup;
 use crate::servers::Report;
+use icefield_agent_core::has_lost_endpoint;
 
 impl AgentLoop {
     /// Publishes the current state to the servers and the activation controller, and persists replica health.

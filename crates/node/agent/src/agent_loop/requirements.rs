@@ -2,10 +2,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_nix::Nix;
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::data::{DataDir, is_under_pressure};
-use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_api::Heartbeat;
 use icefield_cgroup::Cgroups;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::launch::LaunchSpec;
-use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Size};
 
 use super::AgentLoop;

@@ -5,13 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use icefield_api::TraceParent;
-use icefield_api::UnitFailures;
+use icefield_api::{TraceParent, UnitFailures};
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
-use icefield_runtime::driver::container_listeners;
-use icefield_runtime::driver::driver_of;
+use icefield_runtime::driver::{container_listeners, driver_of};
 use icefield_runtime::launch::{LaunchSpec, renew_private_tmp};
 use icefield_runtime::process::Process;
 use icefield_runtime::time::{Uptime, unix_time};
@@ -21,13 +19,13 @@ use tokio::task::spawn_blocking;
 use super::{AgentEvent, HealthCheckEvent, Tasks};
 use crate::AgentConfig;
 use crate::backups::capture::{Activity, VolumeGate};
-use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::files::TemplateRevision;
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{
     Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
 };
 use crate::volumes::{LeaseTerm, Mounter, VolumeClaim, chown_directories};
+use icefield_agent_core::{CheckKind, CheckResult, NodeState};
 
 /// The current or last run (one start of the process, until its exit) of each replica.
 pub(super) struct Runs {
@@ -232,11 +230,11 @@ impl Runs {
         let spec = Arc::clone(&run.spec);
         let dirs = run.dirs.clone();
         let mounter = self.mounter.clone();
-        let events = tasks.events();
+        let events = tasks.outbox(|event| event);
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {
-                    event(&spec, RunEvent::Started(process.clone())).send_to(&events);
+                    events.send(event(&spec, RunEvent::Started(process.clone())));
                     let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
                     RunEvent::Exited(outcome, exit)
                 }

@@ -1,5 +1,6 @@
 //! The tasks that communicate with the servers and with other nodes, and the values that the loop passes to them.
 
+use super::AgentEvent;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -178,30 +179,34 @@ impl AgentLoop {
         if let Some(keyring) = security.keyring().cloned() {
             link.watch_trust(keyring, IdentityDirectory::new(dirs.root()), configured, &servers);
         }
-        let events = self.tasks.events();
         let node = self.config.node.clone();
         let address = self.config.address.clone();
         link.spawn(
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
-        link.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
-        link.spawn(watch_demand(link.demand_sources.subscribe(), events.clone()));
+        link.spawn(heartbeats.run(alarm, link.report.subscribe(), self.tasks.outbox(AgentEvent::HeartbeatAcked)));
+        link.spawn(watch_demand(link.demand_sources.subscribe(), self.tasks.outbox(AgentEvent::DemandChanged)));
         link.spawn(servers.clone().track_leader());
-        link.spawn(self.generation_watcher(&servers, &link).run(events.clone()));
-        link.spawn(self.secret_fetcher(&servers).run(events.clone()));
+        link.spawn(self.generation_watcher(&servers, &link).run(self.tasks.outbox(AgentEvent::GenerationOffered)));
+        link.spawn(self.secret_fetcher(&servers).run(self.tasks.outbox(AgentEvent::SecretsReceived)));
         if let Some(cache) = cache {
             let has_nix = self.launcher.drivers.names().iter().any(|kind| kind == "nix");
             let nix = has_nix.then(|| self.config.nix.clone());
             link.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
-        link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
+        link.spawn(self.mesh_cert_manager(&servers).run(self.tasks.outbox(AgentEvent::MeshChanged)));
         self.manage_host(&servers, &mut link);
         if self.config.checks_drivers {
             let Launcher { drivers, groups, .. } = &self.launcher;
-            link.spawn(check_drivers(Arc::clone(drivers), groups.clone(), self.system.switches(), events.clone()));
+            link.spawn(check_drivers(
+                Arc::clone(drivers),
+                groups.clone(),
+                self.system.switches(),
+                self.tasks.outbox(AgentEvent::DriversChecked),
+            ));
         }
         self.start_backups(&servers);
-        link.spawn(self.closure_fetcher(exchange).run(events));
+        link.spawn(self.closure_fetcher(exchange).run(self.tasks.outbox(AgentEvent::ClosureFetched)));
         link.spawn(send_samples(Arc::clone(&self.collector), servers.clone()));
         if let Some(listener) = metrics {
             link.spawn(serve_metrics(listener, Arc::clone(&self.collector)));
@@ -210,7 +215,10 @@ impl AgentLoop {
             self.connect_network(&servers, &mut link, discovery, api);
         }
         let writers = self.volume_scans.writers.subscribe();
-        link.spawn(crate::disk_guard::guard_disks(dirs.clone(), writers, self.tasks.events()).map(drop));
+        link.spawn(
+            crate::disk_guard::guard_disks(dirs.clone(), writers, self.tasks.outbox(AgentEvent::DisksMeasured))
+                .map(drop),
+        );
         let sessions =
             session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(dirs.clone(), self.config.node.clone());
@@ -244,7 +252,7 @@ impl AgentLoop {
             dns: dns.map(|dns| dns.listen),
             forward: dns.map_or_else(|| Forward::ResolvConf("/etc/resolv.conf".into()), |dns| dns.forward.clone()),
         };
-        link.spawn(reconciler.run(watcher, self.tasks.events()));
+        link.spawn(reconciler.run(watcher, self.tasks.outbox(AgentEvent::NetworkChanged)));
 
         let serves_dns = dns.is_some();
         let mut local = self.network.local.subscribe();
@@ -268,7 +276,7 @@ impl AgentLoop {
                 dirs: dirs.clone(),
                 behind_nat: self.network.link.behind_nat,
             };
-            link.spawn(detector.run(self.tasks.events()));
+            link.spawn(detector.run(self.tasks.outbox(AgentEvent::NatChanged)));
         }
     }
 
@@ -276,7 +284,12 @@ impl AgentLoop {
     fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
             let tool_path = self.launcher.drivers.host.tool_path.clone();
-            link.spawn(maintain_nameserver_entry(path.clone(), dns, tool_path, self.tasks.events()));
+            link.spawn(maintain_nameserver_entry(
+                path.clone(),
+                dns,
+                tool_path,
+                self.tasks.outbox(AgentEvent::ResolvConfChanged),
+            ));
         }
         if self.has_ruleset() {
             link.spawn(nftables::keep_restoring(Arc::clone(&self.launcher.drivers), self.config.host.blocks_metadata));
@@ -289,7 +302,7 @@ impl AgentLoop {
                 peers_file: self.launcher.dirs.peers(),
                 ports: firewall.ports.subscribe(),
             };
-            link.spawn(task.run(self.tasks.events()));
+            link.spawn(task.run(self.tasks.outbox(AgentEvent::FirewallChanged)));
         }
     }
 
@@ -356,7 +369,7 @@ impl AgentLoop {
             store: self.holds.store().clone(),
             capturer: self.capturer.clone(),
             tool_path: self.launcher.drivers.host.tool_path.clone(),
-            events: self.tasks.events(),
+            events: self.tasks.outbox(AgentEvent::BackupProgressed),
         });
         if let Some(node_config) = self.generation.node_config() {
             self.backups.sync(&node_config.backups.tasks);

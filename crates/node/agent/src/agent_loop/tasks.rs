@@ -5,6 +5,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The tasks that the loop has spawned for its replicas. They are aborted when it is dropped.
 pub(super) struct Tasks {
@@ -18,17 +19,17 @@ impl Tasks {
         Self { running: JoinSet::new(), events }
     }
 
-    /// Returns the sender of events to the loop.
-    pub(super) fn events(&self) -> mpsc::UnboundedSender<AgentEvent> {
-        self.events.clone()
+    /// Returns an outbox whose events reach the loop as `wrap` makes them.
+    pub(super) fn outbox<T: 'static>(&self, wrap: fn(T) -> AgentEvent) -> Outbox<T> {
+        Outbox::new(&self.events, wrap)
     }
 
     /// Starts a task whose result is reported to the loop.
     pub(super) fn spawn(&mut self, task: impl Future<Output = AgentEvent> + Send + 'static) {
-        let events = self.events.clone();
+        let events = self.outbox(|event| event);
         let task = task.in_current_span();
         self.running.spawn(async move {
-            task.await.send_to(&events);
+            events.send(task.await);
         });
     }
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_api::{ReplicaReport, VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, Preparation, ReplicaId, VolumeId};
 use icefield_runtime::StartError;
-use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Revision, Run, Unit};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -11,7 +11,7 @@ use icefield_api::{BackupCause, BackupFailure, BackupReport, BackupSnapshot, Bac
 use icefield_plan::{BackupAction, BackupTask, BackupTaskId};
 use icefield_runtime::data::DataDir;
 use icefield_spec::Name;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 use tracing::Instrument as _;
@@ -22,7 +22,7 @@ use super::connection::RepositoryConnection;
 use super::labels::list;
 use super::restore::{restore, verify};
 use crate::Security;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::servers::Servers;
 use crate::volumes::removal::{delete_removed, move_to_trash};
 use crate::volumes::{VolumeStore, available_space};
@@ -44,7 +44,7 @@ pub(crate) struct BackupContext {
     pub(crate) capturer: Capturer,
     /// The search path for restic.
     pub(crate) tool_path: String,
-    pub(crate) events: mpsc::UnboundedSender<AgentEvent>,
+    pub(crate) events: Outbox<BackupReport>,
 }
 
 /// The node's backup tasks. Dropping it cancels them.
@@ -177,7 +177,7 @@ impl TaskRun {
     }
 
     fn publish(&self, state: BackupTaskState) {
-        AgentEvent::BackupProgressed(BackupReport { task: self.id, state }).send_to(&self.context.events);
+        self.context.events.send(BackupReport { task: self.id, state });
     }
 }
 

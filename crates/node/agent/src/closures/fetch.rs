@@ -8,13 +8,13 @@ use icefield_nix::{Nix, NixConfig, NixError, Sources};
 use icefield_runtime::data::access;
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::StorePath;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::agent_loop::AgentEvent;
 use crate::exchange::Exchange;
 use crate::exchange::packages::PackageError;
+use crate::outbox::Outbox;
 use crate::servers::retry_delay;
 
 /// The result of fetching a closure.
@@ -54,7 +54,7 @@ pub(crate) struct ClosureFetcher {
 }
 
 impl ClosureFetcher {
-    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, events: Outbox<FetchedClosure>) {
         let mut nix: Option<Nix> = None;
         let mut failures = 0;
         let packages = self.packages.clone();
@@ -71,9 +71,7 @@ impl ClosureFetcher {
                 let (result, peer_problems) = self.fetch(&mut nix, &path).await;
                 failed |= result.is_err();
                 let fetched = FetchedClosure { path, result, peer_problems };
-                if events.send(AgentEvent::ClosureFetched(fetched)).is_err() {
-                    return;
-                }
+                events.send(fetched);
             }
             failures = if failed { failures + 1 } else { 0 };
             if failed {

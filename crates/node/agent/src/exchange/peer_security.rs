@@ -1,10 +1,11 @@
 use std::path::PathBuf;
 
 use icefield_api::ClosurePeer;
-use icefield_cache::{PathHash, Source, public_config};
+use icefield_cache::{PathHash, Source};
 use icefield_client::{Http, HttpOptions};
 use icefield_nix::Sources;
 use icefield_pki::ExpectedPeer;
+use icefield_pki::public_config;
 use icefield_spec::Name;
 
 use crate::Security;

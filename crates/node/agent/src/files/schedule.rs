@@ -1,4 +1,4 @@
-use icefield_runtime::time::Moment;
+use icefield_agent_core::Moment;
 
 /// Debounces the checks of replicas' files.
 #[derive(Debug, Default)]

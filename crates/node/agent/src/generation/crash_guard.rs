@@ -1,8 +1,8 @@
 use std::path::PathBuf;
 
+use icefield_agent_core::Moment;
 use icefield_plan::GenerationNumber;
 use icefield_runtime::data::record::{self, Durability};
-use icefield_runtime::time::Moment;
 
 /// Keeps a marker on disk while a generation is being applied, until the agent has been stable with it for a while.
 ///

@@ -1,6 +1,6 @@
+use icefield_agent_core::Moment;
 use icefield_plan::{Generation, GenerationNumber, NodeConfig};
 use icefield_runtime::data::DataDir;
-use icefield_runtime::time::Moment;
 use icefield_spec::{Name, StorePath};
 
 use super::crash_guard::{CrashGuard, GuardEvent};

@@ -19,12 +19,12 @@ use icefield_runtime::network::{Ruleset, Section};
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, Protocols};
 use ipnet::Ipv4Net;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::sshd::sshd_ports;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::replica::used_addresses;
 use crate::servers::Servers;
 
@@ -154,7 +154,7 @@ pub(crate) struct FirewallReconciler {
 
 impl FirewallReconciler {
     /// Runs until the agent's loop exits, and reports each change of the table's state to it.
-    pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(self, events: Outbox<FirewallState>) {
         let saved = record::read_or_warn(&self.peers_file).unwrap_or_default();
         let (peers, known) = watch::channel(saved);
         tokio::select! {
@@ -183,11 +183,7 @@ impl FirewallReconciler {
         }
     }
 
-    async fn reconcile_table(
-        &self,
-        mut peers: watch::Receiver<BTreeSet<IpAddr>>,
-        events: mpsc::UnboundedSender<AgentEvent>,
-    ) {
+    async fn reconcile_table(&self, mut peers: watch::Receiver<BTreeSet<IpAddr>>, events: Outbox<FirewallState>) {
         let mut desired = self.ports.clone();
         let mut state = FirewallState::default();
         loop {
@@ -215,8 +211,8 @@ impl FirewallReconciler {
                 state.applied = Some(ports);
                 state.occupied = occupied;
             }
-            if state != before && events.send(AgentEvent::FirewallChanged(state.clone())).is_err() {
-                return;
+            if state != before {
+                events.send(state.clone());
             }
             let changed = async {
                 tokio::select! {

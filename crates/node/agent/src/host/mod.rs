@@ -22,3 +22,8 @@ pub struct HostConfig {
     /// True to block services from the cloud metadata service. It needs root and `nft`.
     pub blocks_metadata: bool,
 }
+
+/// True for a node with a loopback address, which shares its machine and its firewall with other nodes.
+pub(crate) fn shares_machine(address: &str) -> bool {
+    address.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
+}

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::resolved;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The interval between checks. DHCP clients rewrite the file at each renewal of their lease.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,7 +21,7 @@ pub(crate) async fn maintain_nameserver_entry(
     path: PathBuf,
     own: SocketAddr,
     tool_path: String,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<Option<String>>,
 ) {
     let mut reported = None;
     let mut is_routed = false;
@@ -42,9 +41,7 @@ pub(crate) async fn maintain_nameserver_entry(
                 tracing::warn!("{problem}");
             }
             reported = problem;
-            if events.send(AgentEvent::ResolvConfChanged(reported.clone())).is_err() {
-                return;
-            }
+            events.send(reported.clone());
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

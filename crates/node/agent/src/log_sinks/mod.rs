@@ -25,7 +25,7 @@ use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, Name, ServiceName};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
@@ -34,7 +34,7 @@ use self::progress::Checkpoint;
 use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
 use self::worker::{Worker, WorkerConfig};
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::replica::Teams;
 use crate::secrets::SecretStore;
 
@@ -42,7 +42,7 @@ use crate::secrets::SecretStore;
 pub(crate) struct LogSinks {
     dirs: DataDir,
     context: Arc<NodeContext>,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<SinkReport>,
     sinks: BTreeMap<ServiceName, RunningSink>,
     /// False until the first node config.
     has_node_config: bool,
@@ -62,7 +62,7 @@ impl Drop for RunningSink {
 
 impl LogSinks {
     /// Creates an empty set of workers that report to `events`.
-    pub(crate) fn new(dirs: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+    pub(crate) fn new(dirs: DataDir, context: NodeContext, events: Outbox<SinkReport>) -> Self {
         Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_node_config: false }
     }
 

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use icefield_api::{LogSinkFailure, SecretValue};
 use icefield_spec::{LogSink, SecretName, ServiceName};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::destination::{Destination, Failure, NodeContext, deliver};
 use super::failures::RecentFailures;
 use super::reader::{Batch, Reader};
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::secrets::MissingSecret;
 
 /// The configuration of a [`Worker`].
@@ -40,7 +40,7 @@ pub(super) struct Worker {
     pub(super) configs: watch::Receiver<WorkerConfig>,
     pub(super) reader: Reader,
     pub(super) context: Arc<NodeContext>,
-    pub(super) events: mpsc::UnboundedSender<AgentEvent>,
+    pub(super) events: Outbox<SinkReport>,
 }
 
 impl Worker {
@@ -137,7 +137,7 @@ impl Worker {
     }
 
     fn report(&self, status: LogSinkFailure, is_drained: bool) {
-        AgentEvent::LogSinkReported(SinkReport { status, is_drained }).send_to(&self.events);
+        self.events.send(SinkReport { status, is_drained });
     }
 }
 

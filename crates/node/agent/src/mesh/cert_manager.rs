@@ -15,13 +15,13 @@ use icefield_runtime::driver::Drivers;
 use icefield_runtime::time::unix_time;
 use icefield_spec::{Bytes, DeniedCall, Gateway, MeshConfig, MeshReport, Name, ProxyConfig, Revision, ServiceName};
 use rustix::fs::{Mode, OFlags};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::firewall::Firewall;
-use crate::agent_loop::AgentEvent;
 use crate::files::{FileError, proxy_file};
+use crate::outbox::Outbox;
 use crate::servers::Servers;
 
 /// The proxy's memory budget per connection, in bytes. Rejecting one connection is better than losing all to an OOM kill.
@@ -101,7 +101,7 @@ enum ConfigureError {
 }
 
 impl MeshCertManager {
-    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, events: Outbox<MeshState>) {
         let mut progress = CertManagerState::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
         loop {
@@ -127,8 +127,8 @@ impl MeshCertManager {
                 .map(|error| error.to_string())
                 .or(issuance_error)
                 .or(report.problem.map(|text| Line::from(text).into()));
-            if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
-                return;
+            if progress.state != before {
+                events.send(progress.state.clone());
             }
             if self.renew(&input, &mut progress).await {
                 changed = Instant::now();

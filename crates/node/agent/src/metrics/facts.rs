@@ -11,8 +11,8 @@ use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::Outcome;
 use icefield_spec::{Bytes, Millis, Name, Revision};
 
-use crate::core::NodeState;
 use crate::volumes::VolumeDirectories;
+use icefield_agent_core::NodeState;
 
 /// In-memory metrics of the desired replicas and of the node.
 #[derive(Debug, Default)]

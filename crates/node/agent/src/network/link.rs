@@ -14,10 +14,9 @@ use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, access};
 use icefield_spec::{Host, Name};
 use rustix::process::geteuid;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::servers::Servers;
 
 pub(super) fn key_file(dirs: &DataDir) -> PathBuf {
@@ -74,7 +73,7 @@ impl NatDetector {
     const RETRY_DELAY: Duration = Duration::from_millis(500);
 
     /// Reports each change. It ends once a server has seen the node's own address.
-    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, events: Outbox<bool>) {
         loop {
             let mut result = self.dial_back().await;
             // One timeout may be due to a busy machine.
@@ -87,7 +86,7 @@ impl NatDetector {
                 if let Err(error) = record::write(&nat_file(&self.dirs), &self.behind_nat, Durability::PowerLoss) {
                     tracing::warn!(%error, "cannot save the node's reachability");
                 }
-                AgentEvent::NatChanged(self.behind_nat).send_to(&events);
+                events.send(self.behind_nat);
             }
             if result == DialBack::SameAddress {
                 return;

@@ -16,15 +16,15 @@ use icefield_runtime::network::Attachment;
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{ClusterNetwork, Name, ServiceName};
 use parking_lot::RwLock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
 use super::link::key_file;
 use super::{NetworkWatcher, NodeDatapath, names, probe};
-use crate::agent_loop::AgentEvent;
 use crate::discovery::ReadyEndpoints;
 use crate::mesh::MeshTargets;
+use crate::outbox::Outbox;
 
 /// The interval at which everything is applied again: other programs may change routes, and wireguard-go may die.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ struct AppliedNetwork {
 impl NetworkReconciler {
     /// Runs until it is cancelled, and reports each change of the status.
     #[tracing::instrument(name = "cluster_network", skip_all)]
-    pub(crate) async fn run(mut self, watcher: NetworkWatcher, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, watcher: NetworkWatcher, events: Outbox<NetworkStatus>) {
         if self.local.wait_for(Option::is_some).await.is_ok() {
             let (view_sender, views) = watch::channel(None);
             let (host_sender, hosts) = watch::channel(BTreeMap::new());
@@ -109,7 +109,7 @@ impl NetworkReconciler {
         &mut self,
         mut views: watch::Receiver<Option<Arc<NodeNetwork>>>,
         mut hosts: watch::Receiver<BTreeMap<String, IpAddr>>,
-        events: mpsc::UnboundedSender<AgentEvent>,
+        events: Outbox<NetworkStatus>,
     ) {
         let inbound_endpoints = record::read_or_warn(&self.inbound_endpoints_file()).unwrap_or_default();
         let mut applied = AppliedNetwork { inbound_endpoints, ..AppliedNetwork::default() };
@@ -145,7 +145,7 @@ impl NetworkReconciler {
                     applied.status.error.get_or_insert(error.to_string());
                 }
                 if applied.status != before {
-                    AgentEvent::NetworkChanged(applied.status.clone()).send_to(&events);
+                    events.send(applied.status.clone());
                 }
             }
             tokio::select! {

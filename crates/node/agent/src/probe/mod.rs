@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use self::failure::CheckFailure;
 pub(crate) use self::target::Target;
 pub(crate) use self::tls::verified;
-use crate::core::CheckResult;
+use icefield_agent_core::CheckResult;
 
 /// The target replica of a health check.
 #[derive(Debug)]

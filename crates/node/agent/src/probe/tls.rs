@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use icefield_cache::public_config;
+use icefield_pki::public_config;
 use icefield_pki::rustls::ClientConfig;
 use icefield_pki::rustls::pki_types::ServerName;
 use icefield_pki::unverified_config;

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal};
 
 use super::supervisor::{kill_orphans, outcome};
 use super::watch::RunWatch;
-use crate::core::InitialState;
+use icefield_agent_core::InitialState;
 
 /// The state in which a previous agent left a replica.
 pub(crate) struct Adopted {

@@ -10,12 +10,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_api::Heartbeat;
 use icefield_fs::untrusted::remove_tree;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::data::{DataDir, ReplicaDir, replica_of};
-use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
 
 /// The retention limits for the logs of removed replicas.

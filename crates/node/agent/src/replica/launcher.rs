@@ -25,10 +25,10 @@ use super::past_attempts;
 use super::paths::ReplicaPaths;
 use super::ports::{PortUser, first_port_in_use};
 use crate::LogLimits;
-use crate::core::drain;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
 use crate::secrets::{SecretEnv, SecretStore, secret_variables};
 use crate::volumes::VolumeDirectories;
+use icefield_agent_core::drain;
 
 /// The stop signal for the monitor of a container or virtual machine.
 const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };

@@ -2,6 +2,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_agent_core::Moment;
 use icefield_api::Exit;
 use icefield_cgroup::OrphanProcesses;
 use icefield_plan::ReplicaId;
@@ -11,7 +12,7 @@ use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::launch::{LaunchSpec, Outcome, StopRequest};
 use icefield_runtime::process::{Process, lock_holder, signal_group, signal_number, signal_pid};
 use icefield_runtime::shim::extend_deadline;
-use icefield_runtime::time::{Moment, Uptime};
+use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
 
 use crate::files::TemplateRevision;

@@ -1,12 +1,13 @@
+use icefield_api::NodeSecrets;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{Name, SecretVersion};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 use crate::servers::{Servers, retry_delay};
 
 /// Requests secrets from the servers as long as any is missing.
@@ -19,7 +20,7 @@ pub(crate) struct SecretFetcher {
 }
 
 impl SecretFetcher {
-    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, events: Outbox<NodeSecrets>) {
         let mut failures = 0;
         loop {
             if self.missing.wait_for(|missing| !missing.is_empty()).await.is_err() {
@@ -30,9 +31,7 @@ impl SecretFetcher {
                 Ok(secrets) => {
                     let requested = self.missing.borrow().clone();
                     let complete = requested.iter().all(|number| secrets.values.contains_key(number));
-                    if events.send(AgentEvent::SecretsReceived(secrets)).is_err() {
-                        return;
-                    }
+                    events.send(secrets);
                     failures = if complete { 0 } else { failures + 1 };
                 }
                 Err(error) => {

@@ -1,14 +1,15 @@
+use icefield_client::TracedGeneration;
 use std::time::Duration;
 
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::Name;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Servers, retry_delay};
 use crate::Timings;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// Long-polls the servers for the node's newest generation.
 pub(crate) struct GenerationWatcher {
@@ -27,7 +28,7 @@ impl GenerationWatcher {
     /// The number of such timeouts after which the agent fails over, because the server is lagging.
     const MAX_RETRIES: u32 = 5;
 
-    pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
+    pub(crate) async fn run(mut self, events: Outbox<Box<TracedGeneration>>) {
         let mut failures = 0;
         let mut repeated = 0;
         // The last generation received. The server omits its units from the next one.
@@ -61,9 +62,7 @@ impl GenerationWatcher {
                     };
                     // If the node config cannot be reconstructed from the cached units, the next request fetches it in full.
                     let Some(generation) = last.clone().map(|generation| (generation, spans)) else { continue };
-                    if events.send(AgentEvent::GenerationOffered(Box::new(generation))).is_err() {
-                        return;
-                    }
+                    events.send(Box::new(generation));
                     // The next request has this generation's number, once the agent has accepted it. If the agent refuses it, this
                     // pauses.
                     wait_at_most(self.timings.retry, self.own.changed()).await;

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use icefield_agent_core::{Moment, align_down};
 use icefield_api::{
     AgentUrl, Alive, BackupReport, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line,
     LogSinkFailure, NodeProblem, NodeProblemKind, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy,
@@ -10,15 +11,15 @@ use icefield_api::{
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, NodeLink, ReplicaId};
 use icefield_runtime::data::{DiskMonitor, DiskState};
-use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
+use icefield_runtime::time::{Alarm, Uptime};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Servers;
 use super::clock::ClockReporter;
 use crate::Timings;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The node status that heartbeats carry, such as the applied generation and the replica states.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -90,7 +91,7 @@ impl Heartbeats {
         self,
         mut alarm: Alarm,
         mut report: watch::Receiver<Report>,
-        events: mpsc::UnboundedSender<AgentEvent>,
+        events: Outbox<AckedHeartbeat>,
     ) {
         let mut interval = self.timings.heartbeat;
         let mut backoff = HeartbeatBackoff::default();
@@ -184,7 +185,7 @@ impl Heartbeats {
         &self,
         heartbeat: AckedHeartbeat,
         announced: &mut Option<(GenerationNumber, Option<TrustRevisions>, Option<Revision>)>,
-        events: &mpsc::UnboundedSender<AgentEvent>,
+        events: &Outbox<AckedHeartbeat>,
     ) {
         let reply = &heartbeat.reply;
         // A leader on this machine still answers after a new system has cut off its network.
@@ -198,7 +199,7 @@ impl Heartbeats {
         self.servers.set_leader(reply.leader.as_ref());
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
-            AgentEvent::HeartbeatAcked(heartbeat).send_to(events);
+            events.send(heartbeat);
         }
     }
 
@@ -250,7 +251,7 @@ impl Heartbeats {
         let mut heartbeat =
             Heartbeat { clock, runaway_ppm, ..self.heartbeat(&report.borrow_and_update(), full, number) };
         // The disk of a developer's machine is not the cluster's business.
-        let warning = warning.filter(|_| !crate::agent_loop::shares_machine(self.address.as_str()));
+        let warning = warning.filter(|_| !crate::host::shares_machine(self.address.as_str()));
         heartbeat.problems.extend(warning.map(|warning| NodeProblem::new(NodeProblemKind::DiskFilling, warning)));
         heartbeat.problems.extend(failure.map(|failure| NodeProblem::new(NodeProblemKind::DiskFailing, failure)));
         self.servers.client().heartbeat(&self.node, &heartbeat).await

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use icefield_api::{CopyState, VolumeCopy};
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
@@ -12,14 +11,14 @@ use super::VolumeStore;
 use super::fetch::{fetch, staging_directory};
 use super::removal::{delete_removed, move_to_trash};
 use crate::Security;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The incoming volume migrations.
 #[derive(Debug)]
 pub(crate) struct Copies {
     store: VolumeStore,
     security: Security,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<VolumeCopy>,
     copies: BTreeMap<(VolumeId, Epoch), Copy>,
 }
 
@@ -31,7 +30,7 @@ struct Copy {
 
 impl Copies {
     /// Creates an empty set, and deletes what a previous agent did not complete.
-    pub(crate) fn new(store: VolumeStore, security: Security, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+    pub(crate) fn new(store: VolumeStore, security: Security, events: Outbox<VolumeCopy>) -> Self {
         let copies = Self { store, security, events, copies: BTreeMap::new() };
         if let Ok(left) = std::fs::read_dir(copies.store.dirs().incomplete_volumes()) {
             left.flatten().for_each(|entry| copies.discard(&entry.path()));
@@ -59,7 +58,7 @@ impl Copies {
         let copy = async move {
             let epoch = desired.epoch;
             let publish = move |state| {
-                AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }).send_to(&events);
+                events.send(VolumeCopy { id, epoch, state });
             };
             let last = fetch(id, desired, store, security, publish.clone()).await;
             publish(last);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use icefield_plan::{ReplicaId, VolumeId, VolumeSend};
 use icefield_spec::{Name, ServiceName};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::VolumeStore;
-use crate::agent_loop::AgentEvent;
+use crate::outbox::Outbox;
 
 /// The time to wait for a replica to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(900);
@@ -54,7 +54,7 @@ pub(crate) struct VolumeHolds {
     /// The replicas that must not run, each with the reason.
     held: Arc<Mutex<BTreeMap<ReplicaId, &'static str>>>,
     volumes: watch::Sender<NodeVolumes>,
-    events: mpsc::UnboundedSender<AgentEvent>,
+    events: Outbox<()>,
 }
 
 /// A guard that keeps a replica stopped until it is dropped.
@@ -78,7 +78,7 @@ pub(crate) enum HoldError {
 }
 
 impl VolumeHolds {
-    pub(crate) fn new(store: VolumeStore, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+    pub(crate) fn new(store: VolumeStore, events: Outbox<()>) -> Self {
         Self { store, held: Arc::default(), volumes: watch::Sender::default(), events }
     }
 
@@ -141,7 +141,7 @@ impl VolumeHolds {
 
     /// Wakes the main loop to recheck the holds and rescan the disk.
     pub(crate) fn notify(&self) {
-        AgentEvent::VolumesChanged.send_to(&self.events);
+        self.events.send(());
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, &'static str>> {

@@ -7,7 +7,6 @@ mod exec;
 mod exec_context;
 mod exec_error;
 mod exit_status;
-mod incarnation;
 mod mount_namespace;
 mod privileges;
 mod spec;
@@ -24,7 +23,7 @@ pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;
 pub(crate) use exit_status::{EXIT_EXEC_FAILED, EXIT_INTERNAL_ERROR, fail};
-pub use incarnation::Incarnation;
+pub use icefield_plan::Incarnation;
 pub use mount_namespace::renew_private_tmp;
 pub use spec::{
     DEFERRED_ENV_PREFIX, ExitRecord, LaunchSpec, Mount, Outcome, ProcessRecord, ProgramSpec, SandboxSpec,

@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
-use icefield_build::pool_image::{ImageOptions, find_pool};
 use icefield_command::CommandError;
 use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
+use icefield_fleet::pool_image::{ImageOptions, find_pool};
 use icefield_provision::image::Format;
 use icefield_provision::local::{LocalMachine, SeedForm};
 use icefield_spec::{Bytes, Millis, Name};

@@ -1,8 +1,8 @@
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
 use icefield_command::CommandError;
 use icefield_command::paint::style;
+use icefield_fleet::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
 use icefield_provision::image::Format;
 use icefield_spec::Name;
 use serde::Serialize;

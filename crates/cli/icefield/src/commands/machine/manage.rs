@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use clap::Args;
 use icefield_api::{ErrorCode, NodeAction, NodeState};
-use icefield_build::pool_image::image_directory;
 use icefield_client::ClientError;
 use icefield_command::CommandError;
 use icefield_fleet::local::Site;
+use icefield_fleet::pool_image::image_directory;
 use icefield_provision::local::{LocalMachine, SeedForm};
 use icefield_spec::{Bytes, Name};
 use serde::Serialize;

@@ -3,12 +3,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use icefield_api::PoolLimit;
-use icefield_build::pool_image::find_pool;
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_fleet::join::{TokenHolder, create_token, free_names, server_urls};
 use icefield_fleet::kubernetes::{KubernetesSeeder, infrastructure_directory};
+use icefield_fleet::pool_image::find_pool;
 use icefield_infra::Role;
 use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
 use icefield_spec::{MachineFacts, Millis, Name};

@@ -41,7 +41,7 @@ pub fn export_problem(
     state: &State,
     forecasts: &Forecasts,
     ahead: Millis,
-) -> Result<RebalanceProblem, SearchRejection> {
+) -> Result<RebalanceProblem<icefield_optimizer::Problem>, SearchRejection> {
     ensure_settled(state)?;
     let (mut engine, _) = engine_with(&without_reservations(state), forecasts);
     let (problem, layout) = engine.search_problem().ok_or(SearchRejection::Overflow)?;

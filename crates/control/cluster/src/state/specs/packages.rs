@@ -32,7 +32,7 @@ impl State {
 
     /// Returns the packages of current and kept revisions, each with the service or job that uses it. Some occur several times.
     pub fn used_packages(&self) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
-        self.kept_units().flat_map(packages)
+        self.kept_units().flat_map(|(name, unit)| unit.run.stored_packages().map(move |path| (name, path)))
     }
 
     /// Returns the units of current and kept revisions, each with its service or job.
@@ -44,20 +44,6 @@ impl State {
             services.chain(jobs).flat_map(|(name, units)| units.values().map(move |planned| (name, &*planned.unit)));
         specs.flat_map(Spec::units).chain(past)
     }
-}
-
-/// Returns the packages that a spec names.
-pub fn packages_of(spec: &Spec) -> BTreeSet<&StorePath> {
-    package_uses(spec).map(|(_, path)| path).collect()
-}
-
-/// Returns the packages of a spec, each with the service or job that uses it.
-pub fn package_uses(spec: &Spec) -> impl Iterator<Item = (&ServiceName, &StorePath)> {
-    spec.units().flat_map(packages)
-}
-
-fn packages<'a>((name, unit): (&'a ServiceName, &'a Unit)) -> impl Iterator<Item = (&'a ServiceName, &'a StorePath)> {
-    unit.run.paths().filter(|path| path.is_package()).map(move |path| (name, path))
 }
 
 #[cfg(test)]
@@ -84,7 +70,7 @@ mod tests {
         sample.apply(&with("b"));
         assert_eq!(sample.state.packages(), BTreeSet::from([&path("a"), &path("b")]));
         assert_eq!(sample.state.rollback_packages(), BTreeSet::from([&path("a")]));
-        assert_eq!(packages_of(&with("c")), BTreeSet::from([&path("c")]));
+        assert_eq!(with("c").packages(), BTreeSet::from([&path("c")]));
         for number in 0..25 {
             sample.apply(&spec(&["n1"], &[("web", &number.to_string(), 1)]));
         }

@@ -14,8 +14,8 @@ use icefield_raft::Leader;
 
 use super::guard::token;
 use super::sender::Sender;
+use crate::error::ApiError;
 use crate::http::app::App;
-use crate::http::error::ApiError;
 use crate::http::reading::is_stale;
 
 /// Reauthorizes a long-running request: a log stream or a watch.

@@ -4,7 +4,7 @@ use icefield_cluster::State;
 use icefield_cluster::access::{Caller, Credentials, Scope};
 use icefield_cluster::state::Author;
 
-use crate::http::error::ApiError;
+use crate::error::ApiError;
 
 /// The sender of a request, as the guard has identified it.
 #[derive(Debug, Clone)]

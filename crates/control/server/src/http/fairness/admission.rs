@@ -6,11 +6,12 @@ use icefield_api::{BodySize, RequestKind};
 
 use super::requester::Requester;
 use super::shares::{Share, ShareError, Shares};
-use crate::http::error::ApiError;
+use crate::context::Streaming;
+use crate::error::ApiError;
 use crate::http::limits::{
     MIN_RESPONSE_CHARGE, RESPONSE_MEMORY, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit,
 };
-use crate::http::response::{ChargedBody, Streaming};
+use crate::http::response::ChargedBody;
 
 /// Admission control. It limits the concurrent requests of each kind, the memory for request bodies, and the memory for unread responses.
 /// Each requester gets only a share of these.

@@ -1,7 +1,6 @@
 //! Admission control, and each client's share of a server. `limits` has the numbers.
 
 pub(crate) mod admission;
-pub(crate) mod compute_limit;
 pub(crate) mod open_streams;
 pub(crate) mod parse_memory;
 pub(crate) mod requester;

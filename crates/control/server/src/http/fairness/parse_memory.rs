@@ -7,8 +7,8 @@ use icefield_api::{ErrorCode, RequestKind};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::http::blocking::blocking;
-use crate::http::error::ApiError;
+use crate::blocking::blocking;
+use crate::error::ApiError;
 
 /// Limits the memory that request bodies take once they are parsed, which is up to a hundred times the size of their
 /// text.

@@ -7,9 +7,9 @@ use icefield_cluster::access::Caller;
 use icefield_listen::{ConnectionSlot, network};
 use icefield_spec::Name;
 
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::guard::{original_sender, token};
-use crate::http::error::ApiError;
 use crate::http::limits::AUTHENTICATION_TIMEOUT;
 
 /// The client that is charged for a request, as clients share a server's capacity.

@@ -10,9 +10,9 @@ use icefield_spec::{Service, ServiceName};
 use serde::Deserialize;
 
 use super::rollouts::not_found;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::autoscale;
@@ -41,7 +41,7 @@ pub(crate) async fn forecast(
     sender: Sender,
 ) -> Result<Json<Forecast>, ApiError> {
     let (name, service) = declared(&app, &sender, &service).await?;
-    autoscale::forecast(&app, name, service).await.map(Json)
+    autoscale::forecast(&app.monitoring, name, service).await.map(Json)
 }
 
 /// Replays a service's load history against each autoscaling rule.
@@ -53,5 +53,5 @@ pub(crate) async fn replay(
 ) -> Result<Json<Replay>, ApiError> {
     let ReplayQuery { days } = query(&uri)?;
     let (name, service) = declared(&app, &sender, &service).await?;
-    autoscale::replay(&app, name, service, days.unwrap_or(7).clamp(1, 30)).await.map(Json)
+    autoscale::replay(&app.monitoring, name, service, days.unwrap_or(7).clamp(1, 30)).await.map(Json)
 }

@@ -10,10 +10,10 @@ use icefield_spec::BackupTarget;
 use serde::Deserialize;
 
 use super::recovery::repository_id;
+use crate::error::{ApiError, AuditedDenial};
 use crate::http::app::{App, name};
 use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
-use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::watch::query;
 
 /// Serves one request of restic to a node that has a task on the repository.

@@ -7,8 +7,8 @@ use icefield_api::{BaseHistory, BaseRolloutResponse, RolloutAction, SCHEMA};
 use icefield_cluster::{Command, view};
 use icefield_spec::Name;
 
+use crate::error::ApiError;
 use crate::http::app::{App, name};
-use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::JsonWrite;
 

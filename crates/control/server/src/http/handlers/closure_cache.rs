@@ -14,11 +14,11 @@ use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{Bytes, Name, Spec, StorePath};
 
 use super::packages::{storage_quota, unreadable};
+use crate::blocking::blocking;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::guard::is_server;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
-use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// The number of packages that the other servers are asked for at a time.

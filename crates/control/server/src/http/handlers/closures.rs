@@ -9,8 +9,8 @@ use icefield_spec::Millis;
 use serde::Deserialize;
 
 use super::distribution_orders::DistributionOrder;
+use crate::error::ApiError;
 use crate::http::app::{App, name};
-use crate::http::error::ApiError;
 use crate::http::watch;
 
 /// The TTL of a cached distribution order: many nodes request the same closure at the same time.

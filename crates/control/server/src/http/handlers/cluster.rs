@@ -6,10 +6,10 @@ use axum::http::Uri;
 use icefield_api::{Event, EventKind, Events, Line, NoteRequest, NoteResponse, SCHEMA, Status};
 use icefield_cluster::{Command, view};
 
+use crate::blocking::blocking;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
-use crate::http::error::ApiError;
 use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;

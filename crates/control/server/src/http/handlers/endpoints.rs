@@ -10,10 +10,10 @@ use icefield_raft::Leader;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::{MAX_WAIT, Watch, query};
@@ -45,7 +45,7 @@ pub(crate) async fn of_service(
     }
     // A request that does not wait gets the current endpoints, not those that were last sent to watches.
     let index =
-        app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
+        app.relay.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
     let inspect = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
     match app.inspect(Arc::clone(&read.state), inspect).await? {
         Some(endpoints) => Ok(read.respond(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
@@ -63,7 +63,7 @@ pub(crate) async fn watch(
     body: JsonBody<EndpointWatch>,
 ) -> Result<Json<EncodedEndpointUpdate>, ApiError> {
     let watch = body.parse_throttled(&app.compute_limit).await?;
-    app.relay.endpoints.watch(&app, watch).await.map(Json)
+    app.relay.endpoints.watch(&app.relay, watch).await.map(Json)
 }
 
 /// The query of a watch of all endpoints.
@@ -95,7 +95,7 @@ async fn until(
 ) -> Result<Arc<EndpointCatalog>, ApiError> {
     let first = Instant::now() + FIRST_CATALOG_TIMEOUT;
     let until = Instant::now() + longest;
-    let mut catalogs = app.catalog_updater.subscribe();
+    let mut catalogs = app.relay.catalog_updater.subscribe();
     let mut leader = app.group.leader();
     let mut shutdown_signal = app.shutdown_signal.clone();
     loop {

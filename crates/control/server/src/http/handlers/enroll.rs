@@ -12,10 +12,10 @@ use icefield_pki::{Bundle, CertificateAuthority, Chain, Identity, JoinToken, Pki
 use icefield_secrets::VaultError;
 use icefield_spec::{MachineFacts, Revision, Timestamp};
 
-use crate::http::app::{App, outcome_to_result};
+use crate::error::{ApiError, outcome_to_result};
+use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 
 /// Issues a machine's first certificate.
 pub(crate) async fn enroll(

@@ -17,12 +17,12 @@ use icefield_spec::{GIT_HOST_KEY, RepositoryName, StackName, is_reserved_secret}
 
 use super::enroll::{invalid_csr, no_signer, no_trust};
 use super::secrets::secret_name;
-use super::secrets::{failure, key_to_seal_with};
 use super::stacks::check_variables;
-use crate::http::app::{App, outcome_to_result};
+use crate::context::key_to_seal_with;
+use crate::error::{ApiError, outcome_to_result, vault_error};
+use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// Returns the user that a key or a token belongs to.
@@ -50,13 +50,13 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     let _apply_guard = app.apply_lock.lock().await;
     let key = key_to_seal_with(&app).await?;
     if let Some((_, version)) = app.state().await?.secrets.newest(&id) {
-        return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(failure)? }));
+        return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(vault_error)? }));
     }
     let mut bytes = vec![0; 32];
     let random = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
     random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate random bytes: {error}")))?;
     let seed = SecretValue::from(bytes);
-    let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
+    let sealed = key.seal(&id.to_string(), &seed).map_err(vault_error)?;
     let step = SecretStep::Set { id, sealed, team: None, by: "a git endpoint".into() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
     Ok(Json(HostKeySeed { seed }))
@@ -226,11 +226,12 @@ fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Optio
         return Ok(None);
     };
     let id = SecretId { namespace: status.stack.as_ref().map(|stack| stack.team().clone()), name };
-    let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
+    let (Some((_, version)), Some(key)) =
+        (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(vault_error)?)
     else {
         return Ok(None);
     };
-    key.open(&id.to_string(), &version.sealed).map(Some).map_err(failure)
+    key.open(&id.to_string(), &version.sealed).map(Some).map_err(vault_error)
 }
 
 /// Returns the event for a sync whose outcome has changed.

@@ -19,10 +19,10 @@ use icefield_raft::Leader;
 use icefield_spec::Name;
 use tokio::time::{Instant, sleep_until};
 
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::peer::duplex::RequestLines;
 use crate::relay::leader_reply;
 
@@ -44,7 +44,7 @@ pub(crate) async fn report(
     let mut heartbeat = body.parse_throttled(&app.report_limit).await?;
     check_advertised_address(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
         .map_err(|rejection| ApiError::invalid(rejection.to_string()))?;
-    let reply = heartbeat_reply(app.relay.forward_report(&app, node, Box::new(heartbeat), bytes).await?)?;
+    let reply = heartbeat_reply(app.relay.forward_report(node, Box::new(heartbeat), bytes).await?)?;
     Ok(Json(complete(&app, reply).await))
 }
 
@@ -135,12 +135,12 @@ impl StreamedHeartbeats {
 /// Handles a keepalive of `bytes` bytes.
 async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     app.relay.retained.confirm(node, &alive);
-    let reply = if let Some(reply) = app.relay.local_reply(app, node, &alive).await {
+    let reply = if let Some(reply) = app.relay.local_reply(node, &alive).await {
         reply
-    } else if let Some(reply) = leader_reply(app, node, alive).await {
+    } else if let Some(reply) = leader_reply(&app.relay, node, alive).await {
         reply
     } else {
-        heartbeat_reply(app.relay.forward_message(app, node.clone(), NodeMessage::Alive(alive), bytes).await?)?
+        heartbeat_reply(app.relay.forward_message(node.clone(), NodeMessage::Alive(alive), bytes).await?)?
     };
     Ok(complete(app, reply).await)
 }
@@ -170,5 +170,5 @@ pub(crate) async fn relay(
     State(app): State<Arc<App>>,
     body: JsonBody<RelayBatch>,
 ) -> Result<Json<RelayResponse>, ApiError> {
-    crate::relay::handle_batch(&app, body.parse().await?).await.map(Json)
+    crate::relay::handle_batch(&app.relay, body.parse().await?).await.map(Json)
 }

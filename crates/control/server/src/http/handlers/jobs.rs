@@ -7,9 +7,9 @@ use icefield_api::{ErrorCode, JobHistory, JobRunRequest, JobRunResponse, Jobs, R
 use icefield_cluster::state::JobStep;
 use icefield_cluster::{Command, view};
 
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::{JsonWrite, Write};

@@ -20,11 +20,11 @@ use icefield_cluster::view::{self, Overview, ServiceOverview};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::blocking::blocking;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::monitoring::LatestMeasurements;
 

@@ -23,13 +23,13 @@ use tokio::time::Instant;
 use super::enroll::no_trust;
 use super::secrets::secret_name;
 use super::trust::change_trust;
-use crate::http::app::{App, name, outcome_to_result};
+use crate::context::secret;
+use crate::error::{ApiError, AuditedDenial, outcome_to_result};
+use crate::http::app::{App, name};
 use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::write::JsonWrite;
-use crate::monitoring::secret;
 use crate::oidc::{self, DevicePoll, OidcError, UserLogin};
 
 /// Limits the requests that unauthenticated clients make this server send to the provider, which has rate limits of its own.
@@ -72,7 +72,7 @@ pub(crate) async fn configure(
     let known: BTreeSet<&str> = state.trust.sso.issuers().map(|issuer| issuer.url).collect();
     let wanted: BTreeSet<&str> = config.issuers().map(|issuer| issuer.url).collect();
     for issuer in &wanted - &known {
-        app.discovery.get(&app.monitoring.outside, issuer).await?;
+        app.discovery.get(&app.outside, issuer).await?;
     }
     change_trust(&app, &write, TrustStep::ConfigureSso { config: config.into() }).await?;
     Ok(Json(Done { schema: SCHEMA }))
@@ -130,7 +130,7 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
         }
         LoginGrant::IdToken { token } => {
             let issuer = oidc::select_provider(&config.ci, &token)?.into();
-            (issuer, oidc::verify(app, issuer, &token, None).await?)
+            (issuer, oidc::verify(app, &app.discovery, issuer, &token, None).await?)
         }
     };
     let role = request.role;
@@ -157,7 +157,7 @@ fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
 async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {
     let secret = secret(app, &secret_name(SSO_CLIENT_SECRET)?).await.ok();
     let secret = secret.as_ref().and_then(SecretValue::text).map(str::trim);
-    Ok(UserLogin::new(app, provider, secret).await?)
+    Ok(UserLogin::new(app, &app.discovery, provider, secret).await?)
 }
 
 async fn open_session(

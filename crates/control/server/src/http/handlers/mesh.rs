@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 
 use super::enroll::{invalid_csr, no_signer, no_trust};
 use super::secrets::secret_name;
-use super::secrets::set_own_secret;
+use crate::context::set_own_secret;
+use crate::context::{add_event, secret};
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
-use crate::monitoring::{add_event, secret};
 
 /// The secret with the CA of a cluster that has none for its machines, as that of `icefield dev`.
 const LOCAL_CA: &str = "icefield-mesh";

@@ -1,9 +1,8 @@
 //! Prometheus endpoints: metrics and HTTP service discovery.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use axum::Json;
 use axum::body::Body;
@@ -23,10 +22,10 @@ use icefield_spec::ReplicaIndex;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
+use crate::blocking::blocking;
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
@@ -35,7 +34,7 @@ use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
     let turn = turn.map_err(|_| ApiError::overloaded("too many concurrent scrapes"))?;
-    let metrics = ServerMetrics::read(&app).await;
+    let metrics = ServerMetrics::read(&app.monitoring).await;
     let (chunks, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
         let _guard = turn;

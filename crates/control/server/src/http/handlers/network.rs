@@ -7,10 +7,10 @@ use icefield_api::{AgentUrl, DialBack, NetworkUpdate, NetworkWatch};
 use icefield_client::send_untrusted;
 use tokio::time::timeout;
 
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 
 /// The timeout for the connection back to an agent. It allows for one lost SYN.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ pub(crate) async fn watch(
     Path(node): Path<String>,
     body: JsonBody<NetworkWatch>,
 ) -> Result<Json<NetworkUpdate>, ApiError> {
-    app.relay.network.watch(&app, &name(&node)?, body.parse().await?).await.map(Json)
+    app.relay.network.watch(&app.relay, &name(&node)?, body.parse().await?).await.map(Json)
 }
 
 /// Finds out if a node is behind NAT.

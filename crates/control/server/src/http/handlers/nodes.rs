@@ -1,3 +1,4 @@
+use crate::relay::MAX_AGENT_WAIT;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::Leader;
 use icefield_spec::Name;
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::{App, name};
-use crate::http::error::ApiError;
 use crate::http::headers::TRACES_OF_REPLICAS;
 use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::watch::{self, IndexSource, Watch};
@@ -117,7 +118,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS_HEADER).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_config(&app, &node, after, watch.requested_wait().min(watch::MAX_AGENT_WAIT)).await? {
+        if !await_config(&app, &node, after, watch.requested_wait().min(MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {

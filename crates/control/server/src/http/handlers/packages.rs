@@ -10,16 +10,15 @@ use bytes::Bytes;
 use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
 use icefield_cache::{MAX_PACKAGE_SIZE, PathHash, ReceiveError, StoreDir, StorePath};
 use icefield_cluster::State as Agreed;
-use icefield_cluster::state::{package_uses, packages_of};
 use icefield_spec::{Container, Name, Problem, Problems, Quota, Revision, Spec};
 use serde::Deserialize;
 use tokio_util::io::ReaderStream;
 
+use crate::blocking::blocking;
+use crate::context::Streaming;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
-use crate::http::error::ApiError;
-use crate::http::response::Streaming;
 use crate::http::watch::query;
 
 /// The number of bytes that are read from a package at a time.
@@ -113,7 +112,7 @@ pub(crate) fn check_ownership(app: &App, state: &Agreed, sender: &Sender, spec: 
     }
     let used = used_by(state, sender);
     super::closure_cache::check_ownership(state, sender, spec)?;
-    for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
+    for (user, path) in spec.package_uses().filter(|(user, _)| sender.scope(state).has(user)) {
         if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
             let message = format!(
                 "{user} needs the package {}, which you have not uploaded to the current leader; apply or push again",
@@ -187,7 +186,7 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
     let new: Vec<icefield_spec::StorePath> = {
         let state = app.group.state().await;
         let known = state.packages();
-        packages_of(spec).into_iter().filter(|path| !known.contains(path)).cloned().collect()
+        spec.packages().into_iter().filter(|path| !known.contains(path)).cloned().collect()
     };
     for path in new {
         let parsed = StoreDir::packages().path(path.as_str());

@@ -11,10 +11,10 @@ use icefield_client::reach;
 use icefield_cluster::Rate;
 use icefield_spec::{Millis, Name};
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 
 /// The per-node rate limit for unreachability reports.
 pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };

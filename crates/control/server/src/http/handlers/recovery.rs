@@ -1,26 +1,23 @@
 //! The recovery key, the credentials of repositories, and the backups of the control plane.
 
-use std::collections::BTreeMap;
+use crate::context::{credentials, key_to_seal_with};
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
     ClusterBackupKind, ClusterBackupStatus, Done, ErrorCode, ExportedRecoveryKey, RepositoryCredentials, Role, SCHEMA,
-    SecretValue, TaskCredentials,
+    TaskCredentials,
 };
 use icefield_cluster::Command;
 use icefield_cluster::access::Caller;
-use icefield_cluster::state::{DisasterRecoveryStep, SecretId};
+use icefield_cluster::state::DisasterRecoveryStep;
 use icefield_plan::RepositoryId;
-use icefield_secrets::VaultError;
-use icefield_spec::{BackupTarget, Name, SecretName};
 
-use super::secrets::{failure, key_to_seal_with};
-use crate::http::app::{App, name, outcome_to_result};
+use crate::error::{ApiError, AuditedDenial, outcome_to_result, vault_error};
+use crate::http::app::{App, name};
 use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
-use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the recovery key, once the audit log has the request.
@@ -29,7 +26,7 @@ pub(crate) async fn export_key(
     sender: Sender,
 ) -> Result<Json<ExportedRecoveryKey>, ApiError> {
     key_to_seal_with(&app).await?;
-    let key = app.vault.recovery_key(&*app.group.state().await).map_err(failure)?;
+    let key = app.vault.recovery_key(&*app.group.state().await).map_err(vault_error)?;
     app.audit(sender.author.facts(None, "done".into())).await?;
     let step = DisasterRecoveryStep::KeyExported(key.id());
     outcome_to_result(app.group.propose(Command::DisasterRecovery { at: app.clock.now(), step }).await?)?;
@@ -50,7 +47,7 @@ pub(crate) async fn task_credentials(
         return Err(ApiError::not_found(message));
     };
     key_to_seal_with(&app).await?;
-    let key = app.vault.recovery_key(&*app.group.state().await).map_err(failure)?;
+    let key = app.vault.recovery_key(&*app.group.state().await).map_err(vault_error)?;
     app.audit_credentials(&sender.author, vec![format!("the backup password of {} ({id})", subject.owner)]).await?;
     Ok(Json(TaskCredentials { schema: SCHEMA, password: key.password(&id.to_string()) }))
 }
@@ -78,43 +75,6 @@ pub(crate) async fn reveal_credentials(
 
 pub(super) fn repository_id(text: &str) -> Result<RepositoryId, ApiError> {
     text.parse::<RepositoryId>().map_err(|error| ApiError::invalid(error.to_string()))
-}
-
-/// Returns the password of `repository`, and the secrets of `namespace` with these `names`.
-pub(crate) async fn credentials(
-    app: &App,
-    repository: &str,
-    target: &BackupTarget,
-    names: Vec<&SecretName>,
-    namespace: Option<&Name>,
-) -> Result<RepositoryCredentials, ApiError> {
-    key_to_seal_with(app).await?;
-    let state = app.group.state().await;
-    let secrets = target_secrets(app, &state, names, namespace)?;
-    let password = app.vault.recovery_key(&state).map_err(failure)?.password(repository);
-    let repository =
-        icefield_restic::repository_url(target, repository).unwrap_or_else(|| format!("backups/{repository}"));
-    Ok(RepositoryCredentials { schema: SCHEMA, repository, target: target.clone(), password, secrets })
-}
-
-/// Returns the newest values of the secrets of `namespace` with these `names`. Any server can.
-pub(crate) fn target_secrets(
-    app: &App,
-    state: &icefield_cluster::State,
-    names: Vec<&SecretName>,
-    namespace: Option<&Name>,
-) -> Result<BTreeMap<SecretName, SecretValue>, ApiError> {
-    let mut secrets = BTreeMap::new();
-    for name in names {
-        let id = SecretId { namespace: namespace.cloned(), name: name.clone() };
-        let (_, version) = state.secrets.newest(&id).ok_or_else(|| {
-            let message = format!("the target's secret {id} does not exist; create it with `icefield secret set`");
-            ApiError::new(ErrorCode::UnknownSecret, message)
-        })?;
-        let key = app.vault.cluster_key(state).and_then(|key| key.ok_or(VaultError::DecryptionFailed));
-        secrets.insert(name.clone(), key.map_err(failure)?.open(&id.to_string(), &version.sealed).map_err(failure)?);
-    }
-    Ok(secrets)
 }
 
 /// Returns the state of the control plane's backups.

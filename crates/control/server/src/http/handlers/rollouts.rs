@@ -8,9 +8,9 @@ use icefield_cluster::access::check_rollback;
 use icefield_cluster::{Command, view};
 use icefield_spec::ServiceName;
 
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::{named, readable};
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::JsonWrite;

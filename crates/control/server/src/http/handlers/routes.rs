@@ -8,10 +8,10 @@ use icefield_api::RouteList;
 use icefield_cluster::view;
 
 use crate::acme::certificate_statuses;
+use crate::blocking::may_block;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::may_block;
-use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 
 /// Returns the routes of the services that the caller may read.

@@ -8,8 +8,8 @@ use icefield_cluster::{Command, view};
 
 use super::rollouts::not_found;
 use super::specs::{invalid, unplaced};
+use crate::error::ApiError;
 use crate::http::app::App;
-use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::write::JsonWrite;
 

@@ -1,3 +1,5 @@
+use crate::context::key_to_seal_with;
+use crate::error::{ApiError, outcome_to_result, vault_error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,16 +15,15 @@ use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Author, Claims, MissingSecret, Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::{Identity, SiteCertificate};
-use icefield_secrets::{ClusterKey, PublicKey, VaultError};
+use icefield_secrets::{PublicKey, VaultError};
 use icefield_spec::{
     GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretName, Spec, StackName, Timestamp, is_reserved_secret,
 };
 use serde::Deserialize;
 
-use crate::http::app::{App, name, outcome_to_result};
+use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
@@ -143,7 +144,7 @@ async fn store(
     }
     let mut sealed = BTreeMap::new();
     for (id, value) in &values {
-        sealed.insert(id.clone(), key.seal(&id.to_string(), value).map_err(failure)?);
+        sealed.insert(id.clone(), key.seal(&id.to_string(), value).map_err(vault_error)?);
     }
     let by = write.author().map_or_else(String::new, |author| author.actor);
     let step = match sealed.first_key_value() {
@@ -153,14 +154,6 @@ async fn store(
     };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(values.into_keys().collect())
-}
-
-/// Sets a secret without a namespace that the servers keep for themselves. `by` says for what.
-pub(crate) async fn set_own_secret(app: &App, name: SecretName, value: &SecretValue, by: &str) -> Result<(), ApiError> {
-    let id = SecretId { namespace: None, name };
-    let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
-    let step = SecretStep::Set { id, sealed, team: None, by: by.into() };
-    outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
 /// Gives random values to the secrets `ids`, which `author` may change, unless they exist by then. They are for a stack of `team`, or the
@@ -180,7 +173,7 @@ pub(super) async fn generate(
     let mut values = BTreeMap::new();
     for id in ids {
         let sealed = icefield_secrets::generate_value().and_then(|value| key.seal(&id.to_string(), &value));
-        values.insert(id, sealed.map_err(failure)?);
+        values.insert(id, sealed.map_err(vault_error)?);
     }
     let step = SecretStep::Generate { values, team: team.cloned(), by: author.actor.clone() };
     outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
@@ -300,8 +293,9 @@ pub(crate) async fn registry_login(
     check_readable(&state, &id, &sender)?;
     let (number, version) =
         state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("secret {id} not found")))?;
-    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
-    let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
+    let key =
+        app.vault.cluster_key(&state).map_err(vault_error)?.ok_or_else(|| vault_error(VaultError::DecryptionFailed))?;
+    let value = key.open(&id.to_string(), &version.sealed).map_err(vault_error)?;
     let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
         let how = "set it to the file written by `podman login --authfile FILE REGISTRY`";
         ApiError::not_found(format!("secret {id} has no credentials for this registry; {how}"))
@@ -335,9 +329,12 @@ pub(crate) async fn for_build(
         let id = SecretId { namespace: namespace.clone(), name };
         check_readable(&state, &id, &sender)?;
         let Some((number, version)) = state.secrets.newest(&id) else { continue };
-        let key =
-            app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
-        values.insert(id.name.clone(), (number, key.open(&id.to_string(), &version.sealed).map_err(failure)?));
+        let key = app
+            .vault
+            .cluster_key(&state)
+            .map_err(vault_error)?
+            .ok_or_else(|| vault_error(VaultError::DecryptionFailed))?;
+        values.insert(id.name.clone(), (number, key.open(&id.to_string(), &version.sealed).map_err(vault_error)?));
     }
     if let Some(first) = values.keys().next() {
         let first = SecretId { namespace, name: first.clone() };
@@ -370,9 +367,10 @@ pub(crate) async fn of_node(
     if sealed.is_empty() {
         return Ok(Json(response));
     }
-    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
+    let key =
+        app.vault.cluster_key(&state).map_err(vault_error)?.ok_or_else(|| vault_error(VaultError::DecryptionFailed))?;
     for (number, (id, version)) in &sealed {
-        response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+        response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(vault_error)?);
     }
     let names = sealed.iter().map(|(number, (id, _))| format!("{id} version {number}")).collect();
     // The node gets them even if this fails, because its services need them. Its next read is then audited.
@@ -408,17 +406,6 @@ pub(crate) async fn server_key(
     Ok(Json(Done { schema: SCHEMA }))
 }
 
-/// Returns the cluster key. The first one is created when it is first needed.
-pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
-    let state = app.state().await?;
-    if let Some(step) = app.vault.first_key(&state, &member_names(&app.group)).map_err(failure)? {
-        // The state rejects this key if another request has created one in the meantime.
-        app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
-    }
-    let state = app.state().await?;
-    app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))
-}
-
 /// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it uses. Rejects the
 /// spec if a secret neither exists nor will be generated. Its author may change `namespaces`; all if empty.
 pub(crate) fn resolved(
@@ -438,16 +425,4 @@ pub(crate) fn resolved(
     };
     let details = missing.iter().map(MissingSecret::to_string).collect();
     Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
-}
-
-pub(crate) fn failure(error: VaultError) -> ApiError {
-    match error {
-        VaultError::DecryptionFailed => ApiError::new(
-            ErrorCode::Unavailable,
-            "this server has not received the secrets encryption key from its peers yet; try again in a moment",
-        ),
-        VaultError::Lost | VaultError::Corrupt | VaultError::NoRandomness => {
-            ApiError::new(ErrorCode::Internal, format!("cannot access a secret: {error}"))
-        }
-    }
 }

@@ -1,10 +1,7 @@
 //! The metrics history API: ingesting samples, querying series and SLIs, and replicating blocks between servers.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -14,25 +11,20 @@ use icefield_api::{
     BlockPage, ErrorCode, HistoryBlocks, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse, SeriesSource,
     ServiceSlos, SloReport, TimeSeries,
 };
-use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};
 use icefield_metrics::indicators::ServiceHistory;
 use icefield_metrics::queries::charts;
 use icefield_metrics::recorder::Subject;
-use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
+use icefield_spec::{Millis, Name, ReplicaIndex, Timestamp};
 use serde::Deserialize;
 
+use crate::error::ApiError;
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::{now, read_charts};
-
-fn hash(value: impl std::hash::Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
-}
 
 /// Accepts a node's sample, and schedules the next one.
 pub(crate) async fn sample(
@@ -43,70 +35,10 @@ pub(crate) async fn sample(
     let node = name(&node)?;
     let bytes = body.bytes();
     let sample = Box::new(body.parse_throttled(&app.compute_limit).await?);
-    match app.relay.forward_message(&app, node, NodeMessage::Sample(sample), bytes).await? {
+    match app.relay.forward_message(node, NodeMessage::Sample(sample), bytes).await? {
         NodeResponse::Sampled(order) => Ok(Json(order)),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the metrics sample")),
     }
-}
-
-/// Records a node's sample on the leader, and returns when and what to sample next.
-pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleResponse {
-    let state = app.group.state().await;
-    let spec = match state.spec.as_ref() {
-        Some(spec) if state.nodes.contains_key(node) => spec,
-        _ => {
-            return SampleResponse { next: Millis::new(2_000), ..SampleResponse::default() };
-        }
-    };
-    let mut placed: Vec<_> = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).collect();
-    placed.sort();
-    let has_path = sample.path.is_some();
-    if let Some(hardware) = sample.hardware {
-        app.monitoring.compare_clock(node, hardware.clock, app.clock.now());
-        app.monitoring.hardware().add(node, hardware, app.clock.now());
-    }
-    let gateway = |service: &ServiceName| Some((service.clone(), spec.gateway(service)?));
-    let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
-    // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
-    let team = |service: &ServiceName| spec.declared_by.get(service).map(|stack| stack.team());
-    gateways.retain(|name, gateway| {
-        team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
-    });
-    // A node may be compromised, so it counts only for what its gateways route to.
-    let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
-    for (service, routed) in std::mem::take(&mut sample.routed) {
-        if backends.contains(&service) {
-            app.monitoring.recorder().add_routed(service, routed);
-        }
-    }
-    app.monitoring.recorder().add(node, &placed, sample);
-    let scrape = placed
-        .iter()
-        .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
-    // Nodes are staggered over the first two thirds of a step, so that samples arrive spread out and before it closes.
-    let step = u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000;
-    let time = app.clock.now().millis();
-    let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
-    let is_due = !has_path || next / 60_000 != next.saturating_sub(step) / 60_000;
-    let peer = is_due.then(|| peer_of(&state, node, hash((node, next)))).flatten();
-    SampleResponse {
-        next: Millis::new(next - time),
-        scrape: scrape.collect(),
-        gateways: gateways.into_keys().collect(),
-        peer,
-        traffic: state.measures_traffic(),
-    }
-}
-
-/// Returns the address of another node's agent. `random` chooses it among the next 64.
-fn peer_of(state: &Agreed, node: &Name, random: u64) -> Option<String> {
-    let others = state
-        .nodes
-        .range::<_, Name>((Bound::Excluded(node), Bound::<&Name>::Unbounded))
-        .chain(state.nodes.range::<_, Name>((Bound::Unbounded, Bound::Excluded(node))));
-    let others: Vec<_> = others.take(64).filter(|(_, record)| !record.lost && !record.removed).collect();
-    let (_, record) = others.get(random.checked_rem(others.len() as u64)? as usize)?;
-    Some(record.api.split_once("://")?.1.to_owned())
 }
 
 #[derive(Debug, Deserialize)]
@@ -150,7 +82,7 @@ pub(crate) async fn series(
     {
         let metrics = service.as_ref().and_then(|service| spec.services.get(service)?.metrics.as_ref());
         let queries = charts(&spec.cluster, subject, metrics, width.max(60));
-        match read_charts(&app, prometheus, queries, (time, width, seconds.div_ceil(width))).await {
+        match read_charts(&app.monitoring, prometheus, queries, (time, width, seconds.div_ceil(width))).await {
             Ok(series) if !series.values.is_empty() => return Ok(Json(series)),
             Ok(_) => {}
             Err(error) => tracing::debug!(%error, "Prometheus query failed"),

@@ -1,6 +1,6 @@
 use axum::http::Uri;
 
-use crate::http::error::ApiError;
+use crate::error::ApiError;
 
 /// Validates a server's advertised URL, and returns it without a trailing slash.
 ///

@@ -14,10 +14,10 @@ use icefield_spec::Name;
 use serde::Deserialize;
 
 use super::server_url::server_url;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::watch::query;
 use crate::http::write::Write;
 

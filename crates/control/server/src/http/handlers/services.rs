@@ -12,10 +12,10 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, ReplicaIndex, Timestamp};
 use serde::Deserialize;
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::reading::{Read, ReadResponse, add_age_header};
 use crate::http::watch::query;

@@ -19,10 +19,10 @@ use icefield_placement::ReplicaId;
 use icefield_spec::ReplicaIndex;
 use tokio_util::io::ReaderStream;
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::named;
 use crate::http::peer::duplex::RequestLines;
 

@@ -5,8 +5,8 @@ use axum::extract::State;
 use icefield_api::{Done, ErrorCode, SCHEMA, SilenceRequest};
 use icefield_cluster::Command;
 
+use crate::error::ApiError;
 use crate::http::app::App;
-use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// Starts, extends or ends a silence.

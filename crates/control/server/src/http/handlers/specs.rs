@@ -16,11 +16,11 @@ use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Tim
 use super::packages::{check_ownership, check_stored, missing_upload_errors};
 use super::secrets::{check_telemetry, generate, resolved};
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
-use crate::http::app::{App, outcome_to_result, outdated};
+use crate::blocking::may_block;
+use crate::error::{ApiError, outcome_to_result, outdated};
+use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::may_block;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::headers::TRACE;
 use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::write::{JsonWrite, Write};
@@ -186,7 +186,8 @@ pub(super) async fn apply_request(
             continue;
         }
         let version = outcome_to_result(redact(applied, &namespaces))?;
-        let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.actor)));
+        let trace =
+            trace.map(|trace| trace.start(&app.monitoring, revision, write.author().map(|author| author.actor)));
         view::omit_unchanged_placement(&mut plan);
         return Ok(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace });
     }

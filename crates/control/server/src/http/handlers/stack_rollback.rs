@@ -17,9 +17,9 @@ use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{Spec, StackName};
 
 use super::specs::apply_request;
-use crate::http::app::{App, outcome_to_result};
+use crate::error::{ApiError, outcome_to_result};
+use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::write::{JsonWrite, Write};
 
 /// Applies the previous release of a stack, and resets its branch.

@@ -12,9 +12,9 @@ use icefield_cluster::state::{Author, Claims, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
 
 use super::specs::{invalid, validate_spec};
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 
 /// The maximum number of names that a rejection lists.

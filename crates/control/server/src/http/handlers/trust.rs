@@ -16,9 +16,9 @@ use icefield_spec::Millis;
 use serde::Deserialize;
 
 use super::enroll::no_trust;
-use super::secrets::{failure, key_to_seal_with};
+use crate::context::key_to_seal_with;
+use crate::error::{ApiError, vault_error};
 use crate::http::app::{App, name};
-use crate::http::error::ApiError;
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
 
@@ -59,7 +59,7 @@ pub(crate) async fn rotate(
             let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
             let authority = CertificateAuthority::create(&cluster, now);
             let authority = authority.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-            let authority = key_to_seal_with(&app).await?.seal_ca(&authority).map_err(failure)?;
+            let authority = key_to_seal_with(&app).await?.seal_ca(&authority).map_err(vault_error)?;
             TrustStep::Rotate { authority: authority.into(), until: now + spread }
         }
     };

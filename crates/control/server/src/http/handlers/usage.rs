@@ -12,10 +12,10 @@ use icefield_spec::Name;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 

@@ -7,11 +7,11 @@ use icefield_cluster::reconcile::plan_restore;
 use icefield_cluster::state::{BackupStep, Rejection, RestorePlan};
 use icefield_cluster::{Command, view};
 
+use crate::blocking::blocking;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::write::{JsonWrite, Write};
 
 /// Returns the backups of all volumes that the sender may see.

@@ -13,10 +13,10 @@ use icefield_cluster::view::MovableVolumes;
 use icefield_spec::{Bytes, Name};
 
 use super::volumes::change;
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::body::JsonBody;
-use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 
 /// Checks that volumes can move to another node, and returns their size and the space there.

@@ -10,10 +10,10 @@ use icefield_cluster::state::{Usage, VolumeStep};
 use icefield_cluster::{Command, view};
 use icefield_plan::VolumeId;
 
-use crate::http::agents::AgentClient;
+use crate::context::AgentClient;
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
-use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::write::{JsonWrite, Write};
 

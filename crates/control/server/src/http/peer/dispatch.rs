@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use super::duplex;
 use super::forward::{self, ForwardError};
+use crate::blocking::may_block;
+use crate::error::{ApiError, is_maybe_applied, is_retryable};
 use crate::http::app::App;
 use crate::http::auth::guard::{body_budget, guard};
-use crate::http::blocking::may_block;
 use crate::http::body;
-use crate::http::error::{ApiError, is_maybe_applied, is_retryable};
 use crate::http::fairness::admission::{Admitted, BodyBudget};
 use crate::http::fairness::parse_memory::ParsePermit;
 use crate::http::fairness::requester::Requester;

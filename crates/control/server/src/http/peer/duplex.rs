@@ -17,9 +17,9 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
 use super::forward::{self, ForwardError};
+use crate::error::{ApiError, is_retryable};
 use crate::http::app::App;
 use crate::http::auth::guard::guard;
-use crate::http::error::{ApiError, is_retryable};
 use crate::http::fairness::admission::BodyBudget;
 use crate::http::fairness::requester::Requester;
 use crate::http::handler::Route;

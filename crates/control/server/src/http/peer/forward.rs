@@ -9,12 +9,12 @@ use hyper::body::Body as _;
 use icefield_api::{Operation, ServerStatus};
 use icefield_raft::Member;
 
+use crate::context::Streaming;
+use crate::error::retry_marker;
 use crate::http::app::App;
 use crate::http::auth::guard::sender_header;
-use crate::http::error::retry_marker;
 use crate::http::headers::{FORWARDED_HEADER, KEY, ORIGINAL_SENDER_HEADER, TRACE, TRACES_OF_REPLICAS};
 use crate::http::limits::MAX_BUFFERED_RESPONSE;
-use crate::http::response::Streaming;
 use crate::http::watch::forward_timeout;
 
 /// The header with the leader's URL in a forwarded response. A client that sends its next request there saves the detour.

@@ -9,10 +9,10 @@ use icefield_api::ErrorCode;
 use icefield_listen::ConnectionSlot;
 use icefield_raft::{GROUP_HEADER, Leader, Rpc, RpcError, TO_HEADER};
 
+use crate::error::ApiError;
 use crate::http::app::App;
 use crate::http::auth::guard::is_raft_peer;
 use crate::http::body;
-use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
 
 /// Handles a Raft RPC from another server.

@@ -13,8 +13,8 @@ use lettre::{Message, SmtpTransport, Transport as _};
 use tokio::io::AsyncWriteExt as _;
 
 use super::kinds;
-use crate::http::App;
-use crate::monitoring::{ExternalError, secret};
+use crate::context::{ExternalError, secret};
+use crate::monitoring::Monitoring;
 
 /// The timeout of one delivery.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,20 +33,28 @@ pub(super) fn describe(receiver: &AlertReceiver) -> String {
 }
 
 /// Sends a notification once.
-pub(super) async fn send(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), ExternalError> {
-    tokio::time::timeout(TIMEOUT, send_to(app, receiver, alert)).await.unwrap_or(Err(ExternalError::Slow))
+pub(super) async fn send(
+    monitoring: &Monitoring,
+    receiver: &AlertReceiver,
+    alert: &Alert,
+) -> Result<(), ExternalError> {
+    tokio::time::timeout(TIMEOUT, send_to(monitoring, receiver, alert)).await.unwrap_or(Err(ExternalError::Slow))
 }
 
-async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(), ExternalError> {
+async fn send_to(monitoring: &Monitoring, receiver: &AlertReceiver, alert: &Alert) -> Result<(), ExternalError> {
     let json = serde_json::to_vec(alert).map_err(ExternalError::other)?;
     match receiver {
-        AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
-        AlertReceiver::Email(email) => mail(app, email, alert).await,
-        AlertReceiver::Command { command } => run_command(&app.extras.alert_programs, command, &json).await,
+        AlertReceiver::Webhook { endpoint } => {
+            monitoring.context.outside.post(&monitoring.context, endpoint, &endpoint.url, json).await
+        }
+        AlertReceiver::Email(email) => mail(monitoring, email, alert).await,
+        AlertReceiver::Command { command } => {
+            run_command(&monitoring.context.extras.alert_programs, command, &json).await
+        }
     }
 }
 
-async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), ExternalError> {
+async fn mail(monitoring: &Monitoring, email: &EmailReceiver, alert: &Alert) -> Result<(), ExternalError> {
     let subject = match alert.firing.iter().map(|condition| condition.severity).max() {
         Some(severity) => format!("[{}] {severity}: {}", alert.cluster, kinds(&alert.firing)),
         None => format!("[{}] resolved: {}", alert.cluster, kinds(&alert.resolved)),
@@ -59,7 +67,7 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
     let message = message.header(ContentType::TEXT_PLAIN).body(text).map_err(ExternalError::other)?;
     let mut login = None;
     if let Some(name) = &email.login {
-        let value = secret(app, name).await?;
+        let value = secret(&monitoring.context, name).await?;
         let parts = value.text().and_then(|text| text.trim_end().split_once(':'));
         let (user, password) =
             parts.ok_or_else(|| ExternalError::other(format!("secret {name} must have the form USER:PASSWORD")))?;

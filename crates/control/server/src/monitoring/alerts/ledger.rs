@@ -6,7 +6,7 @@ use icefield_cluster::Command;
 use icefield_spec::Revision;
 use tokio::task::spawn_blocking;
 
-use crate::http::App;
+use crate::monitoring::Monitoring;
 
 /// The record of the alerts that each receiver considers firing, so that they are resolved even after an election or a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,11 +19,13 @@ pub(super) enum AlertLedger {
 
 impl AlertLedger {
     /// Returns what was last recorded for the receiver with this hash; nothing if the record cannot be read.
-    pub(super) async fn read(self, app: &App, receiver: Revision) -> Vec<Condition> {
+    pub(super) async fn read(self, monitoring: &Monitoring, receiver: Revision) -> Vec<Condition> {
         let known = match self {
-            Self::Replicated => app.group.state().await.notified.get(&receiver).map(|known| known.to_vec()),
+            Self::Replicated => {
+                monitoring.context.group.state().await.notified.get(&receiver).map(|known| known.to_vec())
+            }
             Self::Local => {
-                let file = file(app, receiver);
+                let file = file(monitoring, receiver);
                 spawn_blocking(move || serde_json::from_slice(&fs::read(file).ok()?).ok()).await.ok().flatten()
             }
         };
@@ -31,12 +33,12 @@ impl AlertLedger {
     }
 
     /// Records a delivery.
-    pub(super) async fn write(self, app: &App, receiver: Revision, firing: Vec<Condition>) {
+    pub(super) async fn write(self, monitoring: &Monitoring, receiver: Revision, firing: Vec<Condition>) {
         match self {
             // If this fails, the next leader repeats the notification.
-            Self::Replicated => drop(app.group.propose(Command::Notified { receiver, firing }).await),
+            Self::Replicated => drop(monitoring.context.group.propose(Command::Notified { receiver, firing }).await),
             Self::Local => {
-                let file = file(app, receiver);
+                let file = file(monitoring, receiver);
                 let write =
                     move || -> io::Result<()> { icefield_fs::write_private(&file, &serde_json::to_vec(&firing)?) };
                 if let Ok(Err(error)) = spawn_blocking(write).await {
@@ -47,6 +49,6 @@ impl AlertLedger {
     }
 }
 
-fn file(app: &App, receiver: Revision) -> PathBuf {
-    app.monitoring.data.join(format!("alerts-sent-{receiver}.json"))
+fn file(monitoring: &Monitoring, receiver: Revision) -> PathBuf {
+    monitoring.context.data.join(format!("alerts-sent-{receiver}.json"))
 }

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep};
 use self::debounce::{AlertDiff, Debounce};
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
-use super::{add_event, set_findings};
-use crate::http::App;
+use crate::context::{add_event, set_findings};
+use crate::monitoring::Monitoring;
 
 /// The minimum time between two evaluations of the conditions.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -39,10 +39,10 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends alert notifications for as long as this server is the leader.
 #[tracing::instrument(name = "alerting", skip_all)]
-pub(super) async fn notify(app: &Arc<App>) {
+pub(super) async fn notify(monitoring: &Arc<Monitoring>) {
     // The state has what earlier leaders have sent only once this one is confirmed.
     let state = loop {
-        match app.state().await {
+        match monitoring.context.state().await {
             Ok(state) => break state,
             Err(_) => sleep(INTERVAL).await,
         }
@@ -54,24 +54,26 @@ pub(super) async fn notify(app: &Arc<App>) {
     let mut deliveries = Deliveries::default();
     loop {
         let start = Instant::now();
-        let receivers = receivers(app).await;
+        let receivers = receivers(monitoring).await;
         if !receivers.is_empty()
-            && let Ok(state) = app.state().await
-            && let Ok(mut conditions) = app.overview_with_conditions().await.map(|(_, conditions)| conditions)
+            && let Ok(state) = monitoring.context.state().await
+            && let Ok(mut conditions) =
+                monitoring.context.overview_with_conditions().await.map(|(_, conditions)| conditions)
         {
             // Receivers would take the other conditions of a standby for those of the original.
             if conditions.iter().any(|condition| condition.kind == ConditionKind::Standby) {
                 conditions.retain(|condition| condition.kind == ConditionKind::Standby);
             }
             let is_measured =
-                app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
-            let silences: Vec<&Silence> = state.silences_at(app.clock.now()).collect();
+                monitoring.context.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await
+                    == Ok(true);
+            let silences: Vec<&Silence> = state.silences_at(monitoring.context.clock.now()).collect();
             let is_silenced = |condition: &Condition| silences.iter().any(|silence| silence.covers(condition));
             debounce.update(conditions, is_silenced, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
-        deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
-        set_findings(app, FindingSource::Alerts, Vec::from_iter(deliveries.failure())).await;
+        deliveries.follow(monitoring, receivers, &firing, AlertLedger::Replicated);
+        set_findings(&monitoring.context, FindingSource::Alerts, Vec::from_iter(deliveries.failure())).await;
         // Many changes in a large fleet take a while.
         sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER_TIMEOUT * 4)).await;
     }
@@ -79,48 +81,54 @@ pub(super) async fn notify(app: &Arc<App>) {
 
 /// Reports a lost quorum and its return until cancelled. Every server does this.
 #[tracing::instrument(name = "quorum_watch", skip_all)]
-pub(super) async fn watch_quorum(app: &Arc<App>) {
+pub(super) async fn watch_quorum(monitoring: &Arc<Monitoring>) {
     let firing = watch::Sender::new(Vec::new());
     let mut deliveries = Deliveries::default();
     let mut led = Instant::now();
     loop {
         sleep(Duration::from_secs(1)).await;
-        let leader = app.group.leader().borrow().clone();
+        let leader = monitoring.context.group.leader().borrow().clone();
         let has_leader = match leader {
             Leader::Unknown => false,
             Leader::Other(_) => true,
-            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER_TIMEOUT / 3),
+            Leader::Me(_) => monitoring.context.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER_TIMEOUT / 3),
         };
         if has_leader {
             led = Instant::now();
         }
-        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT && app.group.state().await.standby.is_none();
+        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT && monitoring.context.group.state().await.standby.is_none();
         if is_lost == firing.borrow().is_empty() {
-            let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", app.group.name())));
+            let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", monitoring.context.group.name())));
             firing.send_replace(condition.into_iter().collect());
         }
         // After a restart, an earlier alert stands until one of the two is certain.
         if has_leader || is_lost {
-            deliveries.follow(app, receivers(app).await, &firing, AlertLedger::Local);
+            deliveries.follow(monitoring, receivers(monitoring).await, &firing, AlertLedger::Local);
         }
     }
 }
 
 /// Tells the dead man's switch during one term that the cluster has a leader with a quorum.
 #[tracing::instrument(name = "dead_mans_switch", skip_all)]
-pub(super) async fn ping(app: &Arc<App>) {
+pub(super) async fn ping(monitoring: &Arc<Monitoring>) {
     let mut is_failing = false;
     loop {
-        let switch = app.group.state().await.spec_unless_standby().and_then(|spec| spec.telemetry().dead_mans_switch);
+        let switch = monitoring
+            .context
+            .group
+            .state()
+            .await
+            .spec_unless_standby()
+            .and_then(|spec| spec.telemetry().dead_mans_switch);
         let Some(switch) = switch else {
             sleep(INTERVAL).await;
             continue;
         };
-        if app.state().await.is_ok() {
-            let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
+        if monitoring.context.state().await.is_ok() {
+            let sent = monitoring.context.outside.post(&monitoring.context, &switch, &switch.url, b"{}".to_vec()).await;
             if !is_failing && let Err(error) = &sent {
                 add_event(
-                    app,
+                    &monitoring.context,
                     EventKind::Alert,
                     "alerts".into(),
                     format!("cannot ping the dead man's switch: {error}"),
@@ -133,8 +141,8 @@ pub(super) async fn ping(app: &Arc<App>) {
     }
 }
 
-async fn receivers(app: &App) -> BTreeMap<Revision, AlertReceiver> {
-    let state = app.group.state().await;
+async fn receivers(monitoring: &Monitoring) -> BTreeMap<Revision, AlertReceiver> {
+    let state = monitoring.context.group.state().await;
     let declared = state.spec.iter().flat_map(|spec| spec.telemetry().alerts);
     declared.map(|receiver| (Revision::of(&receiver), receiver)).collect()
 }
@@ -153,7 +161,7 @@ impl Deliveries {
     /// Starts and ends tasks so that exactly `receivers` have one.
     fn follow(
         &mut self,
-        app: &Arc<App>,
+        monitoring: &Arc<Monitoring>,
         receivers: BTreeMap<Revision, AlertReceiver>,
         firing: &watch::Sender<Vec<Condition>>,
         ledger: AlertLedger,
@@ -163,7 +171,7 @@ impl Deliveries {
             self.0.entry(hash).or_insert_with(|| {
                 let mut task = JoinSet::new();
                 let (report, failure) = watch::channel(None);
-                task.spawn(deliver(Arc::clone(app), receiver, firing.subscribe(), ledger, report));
+                task.spawn(deliver(Arc::clone(monitoring), receiver, firing.subscribe(), ledger, report));
                 Delivery { _task: task, failure }
             });
         }
@@ -184,17 +192,17 @@ impl Deliveries {
 /// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
 #[tracing::instrument(name = "alert_delivery", skip_all)]
 async fn deliver(
-    app: Arc<App>,
+    monitoring: Arc<Monitoring>,
     receiver: AlertReceiver,
     mut firing: watch::Receiver<Vec<Condition>>,
     ledger: AlertLedger,
     failure: watch::Sender<Option<String>>,
 ) {
-    let state = app.group.state().await;
+    let state = monitoring.context.group.state().await;
     let Some(cluster) = state.spec.as_ref().map(|spec| spec.cluster.clone()) else { return };
     drop(state);
     let hash = Revision::of(&receiver);
-    let mut known = ledger.read(&app, hash).await;
+    let mut known = ledger.read(&monitoring, hash).await;
     let mut backoff = MIN_BACKOFF;
     loop {
         let difference = AlertDiff::between(&known, &firing.borrow_and_update());
@@ -206,14 +214,20 @@ async fn deliver(
             continue;
         };
         let text = text(&begun, &resolved);
-        let alert =
-            Alert { schema: SCHEMA, at: app.clock.now(), cluster: cluster.clone(), firing: begun, resolved, text };
-        if let Err(error) = send(&app, &receiver, &alert).await {
+        let alert = Alert {
+            schema: SCHEMA,
+            at: monitoring.context.clock.now(),
+            cluster: cluster.clone(),
+            firing: begun,
+            resolved,
+            text,
+        };
+        if let Err(error) = send(&monitoring, &receiver, &alert).await {
             let message = format!("cannot deliver an alert via {}, retrying: {error}", describe(&receiver));
             tracing::warn!("{message}");
             failure.send_replace(Some(message.clone()));
             if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
-                add_event(&app, EventKind::Alert, "alerts".into(), message).await;
+                add_event(&monitoring.context, EventKind::Alert, "alerts".into(), message).await;
             }
             sleep(backoff).await;
             backoff = (backoff * 4).min(MAX_BACKOFF);
@@ -221,7 +235,7 @@ async fn deliver(
         }
         known = next;
         backoff = MIN_BACKOFF;
-        ledger.write(&app, hash, known.clone()).await;
+        ledger.write(&monitoring, hash, known.clone()).await;
     }
 }
 

@@ -26,7 +26,6 @@ use self::load::LoadHistory;
 pub(super) use self::view::max_replicas;
 pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
-use crate::http::App;
 
 /// The maximum number of informational events per step.
 const MAX_INFO_EVENTS: usize = 20;
@@ -42,13 +41,17 @@ pub(super) struct ScalingDecisions {
 }
 
 /// Returns the status of the autoscaled services with their replicas; `None` if this server is not the leader.
-pub(super) async fn statuses(app: &App, state: &Arc<State>, spec: &Spec) -> Option<Vec<ServiceStatus>> {
+pub(super) async fn statuses(monitoring: &Monitoring, state: &Arc<State>, spec: &Spec) -> Option<Vec<ServiceStatus>> {
     let autoscaled = spec.services.iter().filter(|(_, service)| service.autoscale.is_some());
     let names: Vec<ServiceName> = autoscaled.map(|(name, _)| name.clone()).collect();
     if names.is_empty() {
         return Some(Vec::new());
     }
-    app.inspect_snapshot(Arc::clone(state), move |state, seen| Some(services(state, seen?, &names))).await.ok()?
+    monitoring
+        .context
+        .inspect_snapshot(Arc::clone(state), move |state, seen| Some(services(state, seen?, &names)))
+        .await
+        .ok()?
 }
 
 /// Computes the replica counts of all autoscaled services from the latest sampling interval.
@@ -84,9 +87,9 @@ pub(super) fn decide(
 
 impl ScalingDecisions {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
-    pub(super) async fn propose(self, app: &App) {
+    pub(super) async fn propose(self, monitoring: &Monitoring) {
         let Self { changes, notes, sizes, risks, traffic } = self;
-        let at = app.clock.now();
+        let at = monitoring.context.clock.now();
         let commands = [
             (!changes.is_empty()).then_some(Command::Autoscale { at, changes }),
             (!sizes.is_empty()).then_some(Command::Resize { at, changes: sizes }),
@@ -95,7 +98,7 @@ impl ScalingDecisions {
             (!notes.is_empty()).then_some(Command::Note { at, notes }),
         ];
         for command in commands.into_iter().flatten() {
-            if let Err(error) = app.group.propose(command).await {
+            if let Err(error) = monitoring.context.group.propose(command).await {
                 tracing::warn!(throttled = true, %error, "cannot commit an autoscaling decision");
             }
         }
@@ -104,33 +107,33 @@ impl ScalingDecisions {
 
 /// Retrains the policies of all services with `auto()` when they are due. It uses at most a fifth of a CPU.
 #[tracing::instrument(name = "autoscaler_training", skip_all)]
-pub(super) async fn learn(app: &Arc<App>) {
+pub(super) async fn learn(monitoring: &Arc<Monitoring>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let due: Vec<ServiceName> = {
-            let autoscalers = app.monitoring.autoscalers.lock();
-            let time = now(app);
+            let autoscalers = monitoring.autoscalers.lock();
+            let time = now(&monitoring.context);
             autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
         };
         for name in due {
             let started = Instant::now();
-            train_service(app, name).await;
+            train_service(monitoring, name).await;
             tokio::time::sleep(started.elapsed() * 4).await;
         }
     }
 }
 
-async fn train_service(app: &App, name: ServiceName) -> Option<()> {
-    let service = app.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
+async fn train_service(monitoring: &Monitoring, name: ServiceName) -> Option<()> {
+    let service = monitoring.context.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
     let auto = service.autoscale.clone()?;
-    let time = now(app);
-    let step = app.monitoring.step.load(Ordering::Relaxed);
-    let learned = app.monitoring.history.with(move |history| {
+    let time = now(&monitoring.context);
+    let step = monitoring.step.load(Ordering::Relaxed);
+    let learned = monitoring.history.with(move |history| {
         let past = LoadHistory::read(history, (&name, &service, &auto), LearnedPolicy::DAYS, (time, step))?;
         Ok((LearnedPolicy::learn(&past.needs, &auto, past.start, service.error_budget()), name, service))
     });
     let (lessons, name, service) = learned.await?;
-    app.monitoring
+    monitoring
         .autoscalers
         .lock()
         .get_mut(&name)

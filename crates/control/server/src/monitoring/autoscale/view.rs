@@ -9,7 +9,7 @@ use icefield_spec::{Autoscale, Millis, Service, ServiceName, Timestamp};
 
 use super::Autoscaler;
 use super::load::LoadHistory;
-use crate::http::{ApiError, App};
+use crate::error::ApiError;
 use crate::monitoring::{Monitoring, now};
 
 /// The number of forecast buckets per day.
@@ -35,7 +35,11 @@ impl Monitoring {
 }
 
 /// Returns the forecast for a service.
-pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, ApiError> {
+pub(crate) async fn forecast(
+    monitoring: &Monitoring,
+    name: ServiceName,
+    service: Service,
+) -> Result<Forecast, ApiError> {
     let Some(auto) = &service.autoscale else {
         let message = format!(
             "{name} has a fixed number of replicas; `icefield service replay {name}` shows what auto() would do"
@@ -43,11 +47,11 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
         return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
-        app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.matches_service(&service)).cloned();
+        monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.matches_service(&service)).cloned();
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
-    let time = now(app);
-    let step = app.monitoring.step.load(Ordering::Relaxed);
-    let response = app.monitoring.history.read(move |history| {
+    let time = now(&monitoring.context);
+    let step = monitoring.step.load(Ordering::Relaxed);
+    let response = monitoring.history.read(move |history| {
         let auto = &autoscaler.auto;
         let lessons = &autoscaler.lessons;
         let day = seconds(autoscaler.auto.day);
@@ -130,7 +134,12 @@ fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl It
 }
 
 /// Replays the last `days` of a service's load against each autoscaling rule.
-pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, ApiError> {
+pub(crate) async fn replay(
+    monitoring: &Monitoring,
+    name: ServiceName,
+    service: Service,
+    days: u32,
+) -> Result<Replay, ApiError> {
     let baseline = || {
         Autoscale::new(
             service.replicas.clamp(1, 2),
@@ -138,9 +147,9 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
         )
     };
     let auto = service.autoscale.clone().unwrap_or_else(baseline);
-    let time = now(app);
-    let step = app.monitoring.step.load(Ordering::Relaxed);
-    let response = app.monitoring.history.read(move |history| {
+    let time = now(&monitoring.context);
+    let step = monitoring.step.load(Ordering::Relaxed);
+    let response = monitoring.history.read(move |history| {
         let LoadHistory { needs, start, .. } =
             LoadHistory::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);

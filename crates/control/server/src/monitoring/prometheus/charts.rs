@@ -9,8 +9,8 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::QUERY_TIMEOUT;
-use crate::http::App;
-use crate::monitoring::{ExternalError, read_json};
+use crate::context::{ExternalError, read_json};
+use crate::monitoring::Monitoring;
 
 /// The response of `/api/v1/query_range`.
 #[derive(Deserialize)]
@@ -30,7 +30,7 @@ struct RangeVector {
 
 /// Returns the results of named queries at `count` times, `step` seconds apart, of which the last one is `end`.
 pub(crate) async fn read_charts(
-    app: &App,
+    monitoring: &Monitoring,
     prometheus: &HttpEndpoint,
     queries: Vec<(&'static str, String)>,
     (end, step, count): (u32, u32, u32),
@@ -39,7 +39,7 @@ pub(crate) async fn read_charts(
     let read = async |(name, query): (&'static str, String)| {
         let url = format!("{}/api/v1/query_range", prometheus.url.trim_end_matches('/'));
         let url = format!("{url}?start={start}&end={end}&step={step}&query={}", percent_encode(&query));
-        let request = app.monitoring.outside.request_to(app, prometheus, Method::GET, &url).await?;
+        let request = monitoring.context.outside.request_to(&monitoring.context, prometheus, Method::GET, &url).await?;
         let response: RangeResponse = read_json(request.timeout(QUERY_TIMEOUT)).await?;
         let mut column = vec![None; count as usize];
         for (time, value) in response.data.result.iter().take(1).flat_map(|series| &series.values) {

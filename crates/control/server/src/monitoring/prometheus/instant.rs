@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::QUERY_TIMEOUT;
 use super::selectors::{longest_range, selectors};
-use crate::http::App;
-use crate::monitoring::ExternalError;
+use crate::context::ExternalError;
+use crate::monitoring::Monitoring;
 
 /// The time for which Prometheus by default answers an instant query from an old sample.
 const LOOKBACK: Duration = Duration::from_secs(300);
@@ -59,14 +59,14 @@ struct Data {
 /// if the load had gone. So each selector that had series in that time must still have one with a sample within `max_age`, and some
 /// selector must have series.
 pub(super) async fn evaluate(
-    app: &App,
+    monitoring: &Monitoring,
     prometheus: &HttpEndpoint,
     expression: &str,
     max_age: Millis,
 ) -> Result<f64, QueryError> {
-    let value = number(app, prometheus, expression).await?.ok_or(QueryError::NoData)?;
+    let value = number(monitoring, prometheus, expression).await?.ok_or(QueryError::NoData)?;
     if let Some(query) = staleness_query(expression, max_age)
-        && number(app, prometheus, &query).await?.is_some()
+        && number(monitoring, prometheus, &query).await?.is_some()
     {
         return Err(QueryError::Stale(max_age));
     }
@@ -88,8 +88,12 @@ fn staleness_query(expression: &str, max_age: Millis) -> Option<String> {
 }
 
 /// Returns the one number in the result; `None` if it is empty or NaN, like a ratio without requests.
-async fn number(app: &App, prometheus: &HttpEndpoint, expression: &str) -> Result<Option<f64>, QueryError> {
-    let Data { result_type, result } = match fetch(app, prometheus, expression).await? {
+async fn number(
+    monitoring: &Monitoring,
+    prometheus: &HttpEndpoint,
+    expression: &str,
+) -> Result<Option<f64>, QueryError> {
+    let Data { result_type, result } = match fetch(monitoring, prometheus, expression).await? {
         Response { error: Some(error), .. } => return Err(QueryError::Rejected(error.into())),
         Response { data, .. } => data.ok_or(ExternalError::Unexpected)?,
     };
@@ -104,9 +108,13 @@ async fn number(app: &App, prometheus: &HttpEndpoint, expression: &str) -> Resul
     Ok((!value.is_nan()).then_some(value))
 }
 
-async fn fetch(app: &App, prometheus: &HttpEndpoint, expression: &str) -> Result<Response, ExternalError> {
+async fn fetch(
+    monitoring: &Monitoring,
+    prometheus: &HttpEndpoint,
+    expression: &str,
+) -> Result<Response, ExternalError> {
     let url = format!("{}/api/v1/query?query={}", prometheus.url.trim_end_matches('/'), percent_encode(&expression));
-    let request = app.monitoring.outside.request_to(app, prometheus, Method::GET, &url).await?;
+    let request = monitoring.context.outside.request_to(&monitoring.context, prometheus, Method::GET, &url).await?;
     let response = send_untrusted(request.timeout(QUERY_TIMEOUT)).await?;
     let status = response.status();
     // With 400 and 422, the body says what is wrong with the query.

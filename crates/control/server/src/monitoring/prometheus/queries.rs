@@ -16,8 +16,8 @@ use icefield_metrics::recorder::{Frame, Subject};
 use icefield_spec::{Name, Query, Revision, Service, ServiceName, Spec};
 
 use super::instant::{QueryError, evaluate};
-use crate::http::App;
-use crate::monitoring::set_findings;
+use crate::context::set_findings;
+use crate::monitoring::Monitoring;
 
 /// The number of services whose queries run at a time.
 const CONCURRENCY: usize = 8;
@@ -47,22 +47,22 @@ pub(in crate::monitoring) fn column(query: &Name) -> String {
 
 /// Runs the queries for one leader term.
 #[tracing::instrument(name = "prometheus_queries", skip_all)]
-pub(in crate::monitoring) async fn run(app: &Arc<App>) {
+pub(in crate::monitoring) async fn run(monitoring: &Arc<Monitoring>) {
     let mut failing_since = BTreeMap::new();
     let mut last = Instant::now();
     loop {
         // A shorter interval takes effect within a second.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+        let step = Duration::from_secs(monitoring.step.load(Ordering::Relaxed).into());
         if last.elapsed() < step {
             continue;
         }
         last = Instant::now();
-        let state = app.group.state().await;
+        let state = monitoring.context.group.state().await;
         let Some(spec) = state.spec.as_deref() else { continue };
         let rounds = Vec::from_iter(spec.services.iter().filter_map(|(name, service)| {
             let revision = if service.has_queries() { state.services.get(name)?.target } else { return None };
-            Some(Round { app, state: &state, spec, name, service, revision }.run())
+            Some(Round { monitoring, state: &state, spec, name, service, revision }.run())
         }));
         let failures: Vec<Vec<Failure>> = stream::iter(rounds).buffered(CONCURRENCY).collect().await;
         let before = std::mem::take(&mut failing_since);
@@ -74,7 +74,7 @@ pub(in crate::monitoring) async fn run(app: &Arc<App>) {
             conditions.extend(lasting.map(Failure::condition));
             failing_since.insert(service, since);
         }
-        set_findings(app, FindingSource::Queries, conditions).await;
+        set_findings(&monitoring.context, FindingSource::Queries, conditions).await;
     }
 }
 
@@ -98,7 +98,7 @@ impl Failure {
 
 /// One evaluation of all queries of a service.
 struct Round<'a> {
-    app: &'a App,
+    monitoring: &'a Monitoring,
     state: &'a State,
     spec: &'a Spec,
     name: &'a ServiceName,
@@ -132,7 +132,7 @@ impl Round<'_> {
             };
             failures.push(self.failure(name, &target.query, &error, "holds its replica count"));
         }
-        self.app.monitoring.query_results.lock().0.insert(self.name.clone(), (Instant::now(), results));
+        self.monitoring.query_results.lock().0.insert(self.name.clone(), (Instant::now(), results));
         failures
     }
 
@@ -141,7 +141,7 @@ impl Round<'_> {
         if self.service.update.analysis.is_empty() || !self.is_baking() {
             return failures;
         }
-        let started = self.app.clock.now();
+        let started = self.monitoring.context.clock.now();
         let mut violation = None;
         for (name, check) in &self.service.update.analysis {
             match self.evaluate(&check.query).await {
@@ -158,7 +158,7 @@ impl Round<'_> {
             (None, None) => CheckOutcome::Passed,
         };
         // This fails only at the end of the term.
-        let leader = &self.app.leader_state;
+        let leader = &self.monitoring.context.leader_state;
         let _ = leader.observe(|seen, _| seen.record_analysis(self.state, self.name, outcome, started)).await;
         failures
     }
@@ -177,7 +177,7 @@ impl Round<'_> {
         }
         let prometheus = self.spec.telemetry.as_ref().and_then(|telemetry| telemetry.prometheus.as_ref());
         let expression = query.promql.replace("${revision}", "$revision").replace("$revision", &self.revision.short());
-        evaluate(self.app, prometheus.ok_or(QueryError::NoPrometheus)?, &expression, query.max_age).await
+        evaluate(self.monitoring, prometheus.ok_or(QueryError::NoPrometheus)?, &expression, query.max_age).await
     }
 
     fn failure(&self, name: &Name, query: &Query, error: &QueryError, consequence: &'static str) -> Failure {

@@ -6,7 +6,7 @@ pub(crate) mod unit_words;
 use std::collections::BTreeMap;
 
 use icefield_emit::{Target, Tree};
-use icefield_placement::{Assignment, Placement, ReplicaId};
+use icefield_plan::{Assignment, Placement, ReplicaId};
 use icefield_plan::{Fleet, NodeConfig, PlannedUnit, compile, units_of};
 use icefield_spec::{ReplicaContext, ReplicaIndex, Spec, expand, replica_variables};
 use serde_json::json;

@@ -6,7 +6,7 @@ use crate::common::nix::Nix;
 use crate::common::unit_words::split;
 use crate::common::{emit, emitted, expected, name, plans, shop};
 use icefield_emit::Target;
-use icefield_placement::Placement;
+use icefield_plan::Placement;
 use icefield_plan::{Fleet, compile};
 use icefield_spec::{NixSource, Run, Spec};
 use serde_json::{Value, json};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use icefield_cache::certificate_config;
 use icefield_command::CommandError;
 use icefield_command::environment::own_binary;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
 use icefield_gitops::{Developer, Endpoint, Listener, check_tools, run_sync_loop, serve_socket};
+use icefield_pki::certificate_config;
 use tokio::net::UnixListener;
 
 use super::options::EndpointArgs;

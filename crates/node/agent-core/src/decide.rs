@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
+use crate::Moment;
+use icefield_plan::Incarnation;
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
-use icefield_runtime::launch::Incarnation;
-use icefield_runtime::time::Moment;
 use icefield_spec::{Health, Name, Unit};
 
 use super::replica::{Phase, Replica};
@@ -10,7 +10,8 @@ use super::{CheckKind, NodeState, Timings};
 
 /// A step that the agent must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action {
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum Action {
     /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
     Start { id: ReplicaId, incarnation: Incarnation },
     /// Stop a process gracefully, or cancel a start in progress. [`super::Event::Exited`], `Started` or `NotStarted` must eventually follow.
@@ -26,7 +27,7 @@ pub(crate) enum Action {
 
 /// The target state of the whole node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum NodeTarget<'a> {
+pub enum NodeTarget<'a> {
     /// No node config is known: existing replicas keep running, and nothing is started.
     Unknown,
     /// Run the replicas of this node config.
@@ -63,7 +64,7 @@ impl<'a> NodeTarget<'a> {
 /// Returns the actions to execute now, and the time to call this again if nothing happens before.
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
-pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
+pub fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
     if let NodeTarget::Plan(node_config) = desired {
         for id in node_config.replicas.keys().filter(|id| node_config.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
@@ -202,7 +203,7 @@ fn step(
 
 /// Returns true if a process must not be reported as healthy any more: the servers would list it with ports or an address that it does
 /// not have, or another replica needs one of its ports.
-pub(crate) fn has_lost_endpoint(own: &Incarnation, node_config: &NodeConfig, desired: &PlannedReplica) -> bool {
+pub fn has_lost_endpoint(own: &Incarnation, node_config: &NodeConfig, desired: &PlannedReplica) -> bool {
     if own.revision == desired.revision {
         return own.ports != desired.ports || own.ip != desired.ip || own.address != node_config.address;
     }

@@ -9,7 +9,7 @@ const MIN_RECOVERY: Duration = Duration::from_secs(10);
 
 /// Detects crash loops. Unlike the backoff, it also counts processes that were briefly healthy.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct CrashLoop {
+pub(crate) struct CrashLoop {
     crashes: u32,
     /// The longest uptime among the crashed processes.
     longest: Duration,
@@ -17,12 +17,12 @@ pub(super) struct CrashLoop {
 
 impl CrashLoop {
     /// Restores the state from a persisted count of consecutive `crashes`.
-    pub(super) const fn from_failure_count(crashes: u32) -> Self {
+    pub(crate) const fn from_failure_count(crashes: u32) -> Self {
         Self { crashes, longest: Duration::ZERO }
     }
 
     /// Records a crash after an uptime of `ran`.
-    pub(super) fn crash(&mut self, ran: Duration) {
+    pub(crate) fn crash(&mut self, ran: Duration) {
         if ran >= STABLE_UPTIME {
             *self = Self::from_failure_count(1);
         } else {
@@ -31,7 +31,7 @@ impl CrashLoop {
     }
 
     /// Returns the uptime at which a process counts as recovered; `None` if there is no crash loop.
-    pub(super) fn recovers_at(&self) -> Option<Duration> {
+    pub(crate) fn recovers_at(&self) -> Option<Duration> {
         (self.crashes >= CRASH_THRESHOLD).then(|| (self.longest * 2).clamp(MIN_RECOVERY, STABLE_UPTIME))
     }
 }

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use icefield_api::SecretValue;
-use icefield_cache::public_config;
 use icefield_client::{Http, HttpOptions, read_body, send_untrusted};
 use icefield_cluster::state::SecretId;
+use icefield_pki::public_config;
 use icefield_spec::{HttpEndpoint, SecretName};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 
-use crate::http::App;
+use super::Context;
 
 /// The total request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,9 +85,9 @@ impl ExternalClients {
     }
 
     /// Returns a request builder with the headers of `endpoint`.
-    pub(super) async fn request_to(
+    pub(crate) async fn request_to(
         &self,
-        app: &App,
+        context: &Context,
         endpoint: &HttpEndpoint,
         method: Method,
         url: &str,
@@ -95,7 +95,7 @@ impl ExternalClients {
         let request = self.request(method, url).await?;
         let mut request = endpoint.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         for (header, name) in &endpoint.secret_headers {
-            let value = HeaderValue::from_bytes(secret(app, name).await?.reveal().trim_ascii());
+            let value = HeaderValue::from_bytes(secret(context, name).await?.reveal().trim_ascii());
             let mut value = value.map_err(|_| ExternalError::Secret(name.clone()))?;
             value.set_sensitive(true);
             request = request.header(header, value);
@@ -106,12 +106,12 @@ impl ExternalClients {
     /// Sends JSON with the headers of `endpoint`.
     pub(crate) async fn post(
         &self,
-        app: &App,
+        context: &Context,
         endpoint: &HttpEndpoint,
         url: &str,
         json: Vec<u8>,
     ) -> Result<(), ExternalError> {
-        let request = self.request_to(app, endpoint, Method::POST, url).await?;
+        let request = self.request_to(context, endpoint, Method::POST, url).await?;
         let response = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
         let status = response.status();
         // With its body read, the connection can be used again.
@@ -130,14 +130,15 @@ pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> R
 }
 
 /// Returns the newest value of a secret without a namespace.
-pub(crate) async fn secret(app: &App, name: &SecretName) -> Result<SecretValue, ExternalError> {
-    let state = app.group.state().await;
+pub(crate) async fn secret(context: &Context, name: &SecretName) -> Result<SecretValue, ExternalError> {
+    let state = context.group.state().await;
     let id = SecretId { namespace: None, name: name.clone() };
-    let open = || app.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();
+    let open =
+        || context.vault.cluster_key(&state).ok()??.open(&id.to_string(), &state.secrets.newest(&id)?.1.sealed).ok();
     open().ok_or_else(|| ExternalError::Secret(name.clone()))
 }
 
 /// Returns the URL at which a collector takes a `signal`: `metrics` or `traces`.
-pub(super) fn collector_url(endpoint: &HttpEndpoint, signal: &str) -> String {
+pub(crate) fn collector_url(endpoint: &HttpEndpoint, signal: &str) -> String {
     format!("{}/v1/{signal}", endpoint.url.trim_end_matches('/').trim_end_matches("/v1/logs"))
 }

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use icefield_api::Exit;
-use icefield_runtime::launch::Incarnation;
+use icefield_plan::Incarnation;
 use icefield_spec::{Health, Millis};
 
 use super::{CheckKind, CheckResult};
 
 /// The state in which a starting agent finds a replica.
 #[derive(Debug, Clone)]
-pub(crate) enum InitialState {
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum InitialState {
     /// The replica runs.
     Running {
         incarnation: Incarnation,
@@ -36,7 +37,8 @@ pub(crate) enum InitialState {
 
 /// An event of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Event {
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum Event {
     /// The replica runs.
     Started { pid: u32 },
     /// No process could be started. `retry` is true if a later attempt may work.

@@ -9,9 +9,9 @@ use icefield_cluster::view::Overview;
 use icefield_spec::Timestamp;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::app::App;
-use super::blocking::blocking;
-use super::error::ApiError;
+use super::Context;
+use crate::blocking::blocking;
+use crate::error::ApiError;
 
 /// The overview that metrics, alerts and the dashboard share. Whoever reads it brings it up to date.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl SharedOverview {
     }
 }
 
-impl App {
+impl Context {
     /// Brings the overview up to date with this server's state. The observations are locked for one batch of replicas at a time.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use icefield_api::ErrorCode;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
-use super::error::ApiError;
+use crate::error::ApiError;
 
 /// Runs a long computation on a thread where it does not block other tasks.
 pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
@@ -19,7 +19,7 @@ pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Se
 ///
 /// Unlike [`blocking`], this leaves no work running when it is dropped. So a client that disconnects does not get its slot back while the
 /// server still computes for it.
-pub(super) async fn may_block<F: Future>(future: F) -> F::Output {
+pub(crate) async fn may_block<F: Future>(future: F) -> F::Output {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return future.await;
     }

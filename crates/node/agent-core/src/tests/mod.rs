@@ -9,12 +9,12 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::Moment;
 use icefield_api::{Exit, ReplicaState};
+use icefield_plan::Incarnation;
 use icefield_plan::{
     Epoch, NODE_CONFIG_SCHEMA, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId,
 };
-use icefield_runtime::launch::Incarnation;
-use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
 use super::{Action, CheckKind, CheckResult, Event, InitialState, NodeState, NodeTarget, Timings, decide};

@@ -1,14 +1,15 @@
 use std::time::Duration;
 
+use crate::{Moment, align_down};
 use icefield_api::ReplicaState;
-use icefield_runtime::time::{Moment, align_down};
 use icefield_spec::{Health, Unit};
 
 use super::Timings;
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CheckResult {
+pub enum CheckResult {
+    /// The check has passed.
     Passed,
     /// The check has failed, for this reason.
     Failed(String),
@@ -16,7 +17,7 @@ pub(crate) enum CheckResult {
 
 /// The purpose of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CheckKind {
+pub enum CheckKind {
     /// Decides whether the replica gets traffic.
     Readiness,
     /// Decides whether the replica is restarted.
@@ -27,15 +28,15 @@ pub(crate) enum CheckKind {
 
 /// The checks of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Checks {
-    pub(super) readiness: HealthState,
-    pub(super) liveness: HealthState,
+pub(crate) struct Checks {
+    pub(crate) readiness: HealthState,
+    pub(crate) liveness: HealthState,
     active: HealthState,
 }
 
 impl Checks {
     /// Creates the checks of a process that has run for `prior_uptime` under earlier agents.
-    pub(super) fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
+    pub(crate) fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
         Self {
             readiness: HealthState::new(now, prior_uptime, was_healthy),
             // With its grace used up, a single failure would kill an adopted process that is alive but not ready.
@@ -44,7 +45,7 @@ impl Checks {
         }
     }
 
-    pub(super) const fn get_mut(&mut self, kind: CheckKind) -> &mut HealthState {
+    pub(crate) const fn get_mut(&mut self, kind: CheckKind) -> &mut HealthState {
         match kind {
             CheckKind::Readiness => &mut self.readiness,
             CheckKind::Liveness => &mut self.liveness,
@@ -53,7 +54,7 @@ impl Checks {
     }
 
     /// Returns the time at which [`Self::advance`] has something to do.
-    pub(super) fn due(&self, unit: &Unit, timings: &Timings) -> Option<Moment> {
+    pub(crate) fn due(&self, unit: &Unit, timings: &Timings) -> Option<Moment> {
         let liveness = unit.liveness.as_ref().and(self.liveness.next_check);
         let active = unit.active.as_ref().and(self.active.next_check);
         let readiness = self.readiness.due(unit.readiness(), timings).filter(|_| self.has_started(unit));
@@ -61,7 +62,7 @@ impl Checks {
     }
 
     /// Advances the time to `now`, and returns a check that must run now.
-    pub(super) fn advance<'a>(
+    pub(crate) fn advance<'a>(
         &mut self,
         unit: &'a Unit,
         timings: &Timings,
@@ -80,7 +81,7 @@ impl Checks {
     }
 
     /// Returns the verdict of the `active` check, once it has run.
-    pub(super) const fn is_active(&self) -> Option<bool> {
+    pub(crate) const fn is_active(&self) -> Option<bool> {
         let has_run = self.active.was_healthy || self.active.last_failure.is_some();
         if has_run { Some(self.active.healthy_since.is_some()) } else { None }
     }
@@ -94,7 +95,7 @@ impl Checks {
 
 /// The state of one of a process's checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct HealthState {
+pub(crate) struct HealthState {
     /// The time at which this agent started or adopted the process.
     up_since: Moment,
     /// The process's uptime when it was adopted.
@@ -136,11 +137,11 @@ impl HealthState {
     }
 
     /// Returns the process's uptime.
-    pub(super) fn age(&self, now: Moment) -> Duration {
+    pub(crate) fn age(&self, now: Moment) -> Duration {
         now.saturating_sub(self.up_since) + self.prior_uptime
     }
 
-    pub(super) const fn state(&self) -> ReplicaState {
+    pub(crate) const fn state(&self) -> ReplicaState {
         match (self.failed, self.healthy_since) {
             (true, _) => ReplicaState::Unhealthy,
             (false, Some(_)) => ReplicaState::Healthy,
@@ -148,16 +149,16 @@ impl HealthState {
         }
     }
 
-    pub(super) const fn was_healthy(&self) -> bool {
+    pub(crate) const fn was_healthy(&self) -> bool {
         self.was_healthy
     }
 
-    pub(super) fn healthy_for(&self, now: Moment) -> Option<Duration> {
+    pub(crate) fn healthy_for(&self, now: Moment) -> Option<Duration> {
         self.healthy_since.map(|since| now.saturating_sub(since))
     }
 
     /// Returns the message of the last check, if that failed.
-    pub(super) fn message(&self) -> Option<&str> {
+    pub(crate) fn message(&self) -> Option<&str> {
         self.last_failure.as_deref()
     }
 
@@ -184,12 +185,12 @@ impl HealthState {
         true
     }
 
-    pub(super) const fn has_failed(&self) -> bool {
+    pub(crate) const fn has_failed(&self) -> bool {
         self.failed
     }
 
     /// Describes how the check has failed, if it has.
-    pub(super) fn failure(&self, health: &Health) -> Option<String> {
+    pub(crate) fn failure(&self, health: &Health) -> Option<String> {
         let message = self.message()?;
         self.failed.then(|| match self.was_healthy {
             true => format!("failed {} times in a row: {message}", self.failures),
@@ -198,7 +199,7 @@ impl HealthState {
     }
 
     /// Records the result of a check.
-    pub(super) fn on_result(&mut self, result: CheckResult, health: &Health, now: Moment) {
+    pub(crate) fn on_result(&mut self, result: CheckResult, health: &Health, now: Moment) {
         match result {
             CheckResult::Passed => self.set_healthy(now),
             CheckResult::Failed(message) => {
@@ -217,7 +218,7 @@ impl HealthState {
     }
 
     /// Records a consecutive successful probe, and returns the time of the next one. Does nothing unless the previous probe passed too.
-    pub(super) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
+    pub(crate) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
         if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
             return None;
         }

@@ -1,9 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Moment;
 use icefield_api::{Exit, ReplicaState};
-use icefield_runtime::launch::Incarnation;
-use icefield_runtime::time::Moment;
+use icefield_plan::Incarnation;
 use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
 
 use super::backoff::Backoff;
@@ -20,17 +20,17 @@ use super::{CheckKind, Event, InitialState, Timings};
 ///   └─────────────────┴──────────────────┘
 /// ```
 #[derive(Debug, Clone)]
-pub(super) struct Replica {
+pub(crate) struct Replica {
     /// The revision, ports and volumes of the current or last process; `None` if they were not recorded.
-    pub(super) incarnation: Option<Incarnation>,
+    pub(crate) incarnation: Option<Incarnation>,
     /// The unit of that revision; `None` if it was adopted and no node config has had it since.
-    pub(super) unit: Option<Arc<Unit>>,
-    pub(super) phase: Phase,
-    pub(super) restarts: u32,
+    pub(crate) unit: Option<Arc<Unit>>,
+    pub(crate) phase: Phase,
+    pub(crate) restarts: u32,
     /// The revision, ports and volumes to start with once the replica is unblocked; `None` if it is not blocked.
-    pub(super) waiting_for: Option<Incarnation>,
+    pub(crate) waiting_for: Option<Incarnation>,
     /// True if a file with `reload = restart()` has changed since the process started.
-    pub(super) needs_reload: bool,
+    pub(crate) needs_reload: bool,
     /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
     /// The drain period: the time that the process keeps running after its removal from service discovery.
@@ -63,7 +63,7 @@ enum JobProgress {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// No process runs, and none is being started.
     Down {
         /// The time to start the next process; `None` if the job has finished, the replica cannot run on this agent, or it has reached its
@@ -89,7 +89,7 @@ pub(super) enum Phase {
 }
 
 impl Replica {
-    pub(super) fn new(now: Moment) -> Self {
+    pub(crate) fn new(now: Moment) -> Self {
         Self {
             incarnation: None,
             unit: None,
@@ -110,7 +110,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn from_initial_state(found: InitialState, now: Moment) -> Self {
+    pub(crate) fn from_initial_state(found: InitialState, now: Moment) -> Self {
         let crashes = match &found {
             InitialState::Starting { failures, .. } | InitialState::Exited { failures, .. } => *failures,
             InitialState::Running { .. } | InitialState::Rebooted { .. } | InitialState::NoRecord => 0,
@@ -160,7 +160,7 @@ impl Replica {
         }
     }
 
-    pub(super) const fn state(&self) -> ReplicaState {
+    pub(crate) const fn state(&self) -> ReplicaState {
         match &self.phase {
             Phase::Down { .. } if matches!(self.job, Some(JobProgress::Done(Exit { code: Some(0), .. }))) => {
                 ReplicaState::Completed
@@ -178,12 +178,12 @@ impl Replica {
     }
 
     /// Returns true if the replica is in a crash loop and its current process has not recovered yet.
-    pub(super) fn is_crash_looping(&self) -> bool {
+    pub(crate) fn is_crash_looping(&self) -> bool {
         self.crash_loop.recovers_at().is_some() && !matches!(self.phase, Phase::Down { due: None, .. })
     }
 
     /// Clears the crash loop if the current process has run for long enough. Otherwise returns the time at which it will have.
-    pub(super) fn recover(&mut self, now: Moment) -> Option<Moment> {
+    pub(crate) fn recover(&mut self, now: Moment) -> Option<Moment> {
         let Phase::Up { checks, .. } = &self.phase else { return None };
         let left = self.crash_loop.recovers_at()?.saturating_sub(checks.readiness.age(now));
         if left.is_zero() {
@@ -194,7 +194,7 @@ impl Replica {
     }
 
     /// Marks a job as failed if nobody knows whether it has run: it must not run twice.
-    pub(super) fn fail_unknown_job(&mut self, incarnation: Incarnation) {
+    pub(crate) fn fail_unknown_job(&mut self, incarnation: Incarnation) {
         if self.job == Some(JobProgress::Unknown) {
             self.incarnation = Some(incarnation);
             self.last_exit = Some("state unknown: no record shows whether the job ran".into());
@@ -203,22 +203,22 @@ impl Replica {
     }
 
     /// True if this is a job that has run, runs, or may have run. Only meaningful for jobs.
-    pub(super) const fn has_begun(&self) -> bool {
+    pub(crate) const fn has_begun(&self) -> bool {
         self.job.is_some()
     }
 
     /// True if this is a job that has finished.
-    pub(super) const fn is_done(&self) -> bool {
+    pub(crate) const fn is_done(&self) -> bool {
         matches!(self.job, Some(JobProgress::Done(_)))
     }
 
     /// Returns the number of consecutive failures.
-    pub(super) const fn failures(&self) -> u32 {
+    pub(crate) const fn failures(&self) -> u32 {
         self.backoff.failures()
     }
 
     /// Returns the exit status of a finished job.
-    pub(super) const fn exit(&self) -> Option<Exit> {
+    pub(crate) const fn exit(&self) -> Option<Exit> {
         match self.job {
             Some(JobProgress::Done(exit)) => Some(exit),
             Some(JobProgress::Started | JobProgress::Unknown) | None => None,
@@ -226,12 +226,12 @@ impl Replica {
     }
 
     /// True if the replica has no process and none is being started.
-    pub(super) const fn is_down(&self) -> bool {
+    pub(crate) const fn is_down(&self) -> bool {
         matches!(self.phase, Phase::Down { .. })
     }
 
     /// Returns the last transition time. Must be called after every change to detect the transition.
-    pub(super) fn since(&mut self, now: Moment) -> Moment {
+    pub(crate) fn since(&mut self, now: Moment) -> Moment {
         let state = self.state();
         if self.reported.0 != state {
             self.reported = (state, now);
@@ -239,7 +239,7 @@ impl Replica {
         self.reported.1
     }
 
-    pub(super) const fn pid(&self) -> Option<u32> {
+    pub(crate) const fn pid(&self) -> Option<u32> {
         match &self.phase {
             Phase::Up { pid, .. } | Phase::Stopping { pid, .. } => Some(*pid),
             Phase::Down { .. } | Phase::Starting { .. } => None,
@@ -247,14 +247,14 @@ impl Replica {
     }
 
     /// Returns the verdict of the `active` check, once it has run.
-    pub(super) const fn is_active(&self) -> Option<bool> {
+    pub(crate) const fn is_active(&self) -> Option<bool> {
         match &self.phase {
             Phase::Up { checks, .. } => checks.is_active(),
             _ => None,
         }
     }
 
-    pub(super) fn message(&self) -> Option<String> {
+    pub(crate) fn message(&self) -> Option<String> {
         let ended = self.last_exit.as_deref();
         match &self.phase {
             Phase::Up { checks, .. } => {
@@ -267,13 +267,13 @@ impl Replica {
         }
     }
 
-    pub(super) fn has_revision(&self, revision: Revision) -> bool {
+    pub(crate) fn has_revision(&self, revision: Revision) -> bool {
         self.incarnation.as_ref().is_some_and(|own| own.revision == revision)
     }
 
     /// Applies the restart policy of the current incarnation's `unit`. A replica that has completed or reached its restart limit stays
     /// down until it gets a new incarnation.
-    pub(super) fn apply_restart_policy(&mut self, unit: &Unit) {
+    pub(crate) fn apply_restart_policy(&mut self, unit: &Unit) {
         self.policy = unit.restart;
         if self.exited_cleanly
             && self.policy.allows_completion()
@@ -298,7 +298,7 @@ impl Replica {
     }
 
     /// Begins to start a process.
-    pub(super) fn start(&mut self, incarnation: Incarnation, unit: &Unit) {
+    pub(crate) fn start(&mut self, incarnation: Incarnation, unit: &Unit) {
         if self.incarnation.as_ref() != Some(&incarnation) {
             self.restarts = 0;
             self.backoff.reset();
@@ -319,24 +319,24 @@ impl Replica {
 
     /// Starts draining the process. Returns true if it must be stopped now. A serving process first keeps running for `drain`, so that its
     /// callers notice its removal from service discovery.
-    pub(super) fn begin_drain(&mut self, now: Moment) -> bool {
+    pub(crate) fn begin_drain(&mut self, now: Moment) -> bool {
         let serves = self.drained_at.is_some() || self.state() == ReplicaState::Healthy;
         let drain = if serves { self.drain.duration() } else { Duration::ZERO };
         *self.drained_at.get_or_insert(now + drain) <= now
     }
 
     /// Cancels draining, because the process is desired again.
-    pub(super) const fn cancel_drain(&mut self) {
+    pub(crate) const fn cancel_drain(&mut self) {
         self.drained_at = None;
     }
 
     /// Returns the end of the drain period, if the replica is draining.
-    pub(super) const fn drained_at(&self) -> Option<Moment> {
+    pub(crate) const fn drained_at(&self) -> Option<Moment> {
         self.drained_at
     }
 
     /// Begins to stop the process, because it failed or is no longer desired.
-    pub(super) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
+    pub(crate) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
         if let Phase::Up { pid, checks } = &self.phase {
             let health = &checks.readiness;
             let pid = *pid;
@@ -353,7 +353,7 @@ impl Replica {
     }
 
     /// Applies an event.
-    pub(super) fn on_event(&mut self, event: Event, timings: &Timings, now: Moment) {
+    pub(crate) fn on_event(&mut self, event: Event, timings: &Timings, now: Moment) {
         if self.job == Some(JobProgress::Started) && self.finish_job(&event) {
             return;
         }
@@ -430,7 +430,7 @@ impl Replica {
 
 /// Returns the drain period for replicas of `unit`. It is zero without ports, since there are no callers, and for jobs, which are not in
 /// service discovery.
-pub(crate) fn drain(unit: &Unit) -> Millis {
+pub fn drain(unit: &Unit) -> Millis {
     // A replica with its own address may serve ports that it has not declared.
     let may_serve = !unit.ports.is_empty() || unit.run.has_own_network();
     if !may_serve || unit.once { Millis::default() } else { unit.drain }

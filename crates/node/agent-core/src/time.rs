@@ -1,6 +1,7 @@
 use std::time::Duration;
 
-use super::Moment;
+/// A monotonic timestamp: the duration since an arbitrary epoch.
+pub type Moment = Duration;
 
 /// Rounds `latest` down to a multiple of `interval`.
 ///

@@ -14,8 +14,8 @@ use icefield_provision::image::{Format, RootImage};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
 
-use crate::packages::{self, directory_cache};
-use crate::{BuildFailure, BuildListener, BuildOptions, Scope};
+use icefield_build::packages::{self, directory_cache};
+use icefield_build::{BuildFailure, BuildListener, BuildOptions, Scope};
 
 /// The settings for building or fetching an image.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use icefield_plan::{NodeConfig, PlannedReplica, VolumeId};
+use crate::{NodeConfig, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 

@@ -2,11 +2,13 @@ use axum::Json;
 use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use icefield_api::{ErrorBody, ErrorCode, NodeCondition, NodeConditionKind};
-use icefield_cluster::state::Rejection;
+use icefield_api::{ErrorBody, ErrorCode, NodeCondition, NodeConditionKind, StateVersion};
+use icefield_cluster::state::{Outdated, Rejection};
 use icefield_raft::ProposeError;
 
-use super::limits;
+use icefield_cluster::Applied;
+
+use icefield_secrets::VaultError;
 
 /// Marks a response as retryable: the server was not the leader, or lost leadership during the request. The idempotency key makes a retry
 /// safe. The value says whether the request may have been applied already.
@@ -178,8 +180,43 @@ impl IntoResponse for ApiError {
             response.extensions_mut().insert(rejection);
         }
         if overloaded {
-            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(limits::RETRY_AFTER));
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(RETRY_AFTER_SECONDS));
         }
         response
+    }
+}
+
+/// The `Retry-After` value for shed requests, in seconds.
+const RETRY_AFTER_SECONDS: u32 = 1;
+
+/// Converts the outcome of a command into the state's version, or into the failure that the client gets.
+pub(crate) fn outcome_to_result(applied: Applied) -> Result<StateVersion, ApiError> {
+    match applied {
+        Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
+        Applied::Rejected(rejection) => Err(rejection.into()),
+        Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was applied", details)),
+        Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
+        Applied::KeyReused => Err(ApiError::new(
+            ErrorCode::KeyReused,
+            "this idempotency key was already used for a different request; use a unique key per request",
+        )),
+    }
+}
+
+/// Rejects a plan that no longer matches what would happen.
+pub(crate) fn outdated(what: &str, details: Vec<String>) -> ApiError {
+    let message = format!("the plan is out of date: {what} since it was created; nothing was changed, plan again");
+    ErrorBody { code: ErrorCode::PlanOutdated, message, details }.into()
+}
+
+pub(crate) fn vault_error(error: VaultError) -> ApiError {
+    match error {
+        VaultError::DecryptionFailed => ApiError::new(
+            ErrorCode::Unavailable,
+            "this server has not received the secrets encryption key from its peers yet; try again in a moment",
+        ),
+        VaultError::Lost | VaultError::Corrupt | VaultError::NoRandomness => {
+            ApiError::new(ErrorCode::Internal, format!("cannot access a secret: {error}"))
+        }
     }
 }

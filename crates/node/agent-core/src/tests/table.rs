@@ -3,7 +3,7 @@ use super::*;
 const NOTHING: [&str; 0] = [];
 
 /// Returns a node on which `web/0` has started at time 0.
-pub(super) fn up(unit: &Unit) -> World {
+pub(crate) fn up(unit: &Unit) -> World {
     let mut world = World::new(node_config(&[("web/0", unit)]));
     assert_eq!(world.reconcile(), ["start web/0"]);
     world.on_event("web/0", started());
@@ -295,8 +295,8 @@ fn a_replica_with_ports_drains_before_it_stops() {
 
 #[test]
 fn a_job_attempt_is_not_drained() {
-    assert_eq!(crate::core::drain(&called(1)), Unit::default_drain());
-    assert_eq!(crate::core::drain(&Unit { once: true, ..called(1) }), icefield_spec::Millis::default());
+    assert_eq!(crate::drain(&called(1)), Unit::default_drain());
+    assert_eq!(crate::drain(&Unit { once: true, ..called(1) }), icefield_spec::Millis::default());
 }
 
 #[test]

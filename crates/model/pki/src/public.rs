@@ -1,8 +1,10 @@
+//! TLS with certificates that do not come from the cluster's CA.
+
 use std::sync::Arc;
 
-use icefield_pki::provider;
-use icefield_pki::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, ServerConfig};
+use crate::provider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, ServerConfig};
 
 /// An error loading a certificate or its key.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +20,7 @@ pub enum InvalidCertificate {
     Tls(#[from] Error),
 }
 
-/// Returns a TLS configuration for clients of public caches. It trusts the CAs in a PEM file such as
+/// Returns a TLS configuration for clients of public servers. It trusts the CAs in a PEM file such as
 /// `/etc/ssl/certs/ca-certificates.crt`.
 ///
 /// # Errors

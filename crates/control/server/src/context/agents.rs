@@ -13,10 +13,9 @@ use icefield_cluster::State;
 use icefield_spec::Name;
 use serde::de::DeserializeOwned;
 
-use super::app::App;
-use super::body;
-use super::error::ApiError;
-use super::response::Streaming;
+use super::Context;
+use crate::blocking::blocking;
+use crate::error::ApiError;
 
 /// A client that calls a node's agent on behalf of users.
 ///
@@ -38,17 +37,17 @@ impl AgentClient {
     ///
     /// # Errors
     /// The agent has not been seen yet, or has not registered a URL at which it can be asked.
-    pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, ApiError> {
+    pub(crate) fn of(context: &Context, state: &State, node: &Name) -> Result<Self, ApiError> {
         if !state.nodes.contains_key(node) {
             return Err(ApiError::not_found(format!("node {node} not found, or its agent has not registered yet")));
         }
-        let url = state.agent_url(node).filter(|url| url.is_secure() == app.keyring.is_some());
+        let url = state.agent_url(node).filter(|url| url.is_secure() == context.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message =
                 format!("the agent on node {node} has no URL that this server can reach; see `icefield node list`");
             ApiError::new(ErrorCode::Conflict, message)
         })?;
-        Ok(Self { node: node.clone(), url, http: app.agent(node) })
+        Ok(Self { node: node.clone(), url, http: context.agent(node) })
     }
 
     /// Returns a replica's log. The response must start within `time_limit`. After that, an idle timeout applies unless the log is
@@ -85,7 +84,8 @@ impl AgentClient {
     where
         T: DeserializeOwned + Send + 'static,
     {
-        body::json(self.bytes(path, time_limit, max).await?).await.map_err(|_| self.unreadable())
+        let body = self.bytes(path, time_limit, max).await?;
+        blocking(move || serde_json::from_slice(&body)).await?.map_err(|_| self.unreadable())
     }
 
     /// Like [`Self::json`], but returns the raw body.
@@ -161,3 +161,7 @@ impl AgentClient {
 async fn read(agent_response: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
     tokio::time::timeout(time_limit, read_body(agent_response, max)).await.ok()?.ok()
 }
+
+/// Marks a response that is still arriving from another machine while it is sent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Streaming;

@@ -47,7 +47,7 @@ impl Default for Timings {
 
 /// The restart backoff of a replica, based on its consecutive failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
     /// True if the replica had started successfully before the current streak of failures.
     had_started: bool,
@@ -55,12 +55,12 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Restores the state from a persisted count of consecutive `failures`.
-    pub(super) const fn from_failure_count(failures: u32) -> Self {
+    pub(crate) const fn from_failure_count(failures: u32) -> Self {
         Self { failures, had_started: false }
     }
 
     /// Counts a failure and returns the delay before the next start. `had_started` is true if the replica had started successfully.
-    pub(super) fn fail(&mut self, had_started: bool, policy: &RestartPolicy) -> Duration {
+    pub(crate) fn fail(&mut self, had_started: bool, policy: &RestartPolicy) -> Duration {
         if self.failures == 0 {
             self.had_started = had_started;
         }
@@ -69,11 +69,11 @@ impl Backoff {
     }
 
     /// Returns the number of consecutive failures.
-    pub(super) const fn failures(&self) -> u32 {
+    pub(crate) const fn failures(&self) -> u32 {
         self.failures
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 }
