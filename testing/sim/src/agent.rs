@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_api::{AgentUrl, Capacity, Heartbeat};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
-use icefield_spec::{Bytes, Cpu, Host, Name, Revision, SecretVersion, Timestamp};
+use icefield_spec::{Bytes, Cpu, Host, Millis, Name, Revision, SecretVersion, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -14,12 +14,12 @@ use crate::invariants::{generations, volumes};
 use crate::known_servers::KnownServers;
 use crate::machine::{AgentState, Contact, Machine};
 use crate::network::Site;
-use crate::process::Process;
 use crate::requester::Requester;
 use crate::rng::Rng;
 use crate::run::Setup;
 use crate::server::{Reply, Server};
 use crate::system::SystemView;
+use icefield_node_model::Process;
 
 /// A simulated agent with its machine. It executes its node's generations, reports the state of its replicas, and
 /// stops its singletons if it cannot renew its lease.
@@ -70,13 +70,14 @@ impl Agent {
         sleep(Duration::from_millis(rng.within(0..250))).await;
         loop {
             let sent = Instant::now();
+            let sent_at = hub.trace.elapsed();
             let heartbeat = self.heartbeat(hub);
             if let Some(heartbeat) = heartbeat {
                 let node = self.node.clone();
                 let handle = async move |server: Arc<Server>| server.heartbeat(&node, heartbeat).await;
                 let asked = leader.take().unwrap_or_else(|| current.clone());
                 match hub.request(self.site, &asked, Self::REQUEST_TIMEOUT, handle).await {
-                    Ok(Ok(reply)) => self.handle_reply(hub, &asked, sent, reply).await,
+                    Ok(Ok(reply)) => self.handle_reply(hub, &asked, sent_at, reply).await,
                     Ok(Err(refusal)) => {
                         match refusal.leader {
                             Some(other) if self.servers().urls().contains(&other) => current = other,
@@ -132,67 +133,41 @@ impl Agent {
         if machine.system.is_restarting() {
             return None;
         }
-        let may_fenced = machine.fence.is_some_and(|fence| Instant::now() < fence);
-        for process in machine.processes.values_mut() {
-            process.pass(may_fenced || !process.is_singleton, now);
-        }
-        let Machine { disk, generation, processes, .. } = machine;
+        machine.reconcile(now);
+        let Machine { disk, generation, node, .. } = machine;
         if let Some(Generation { config: plan, .. }) = generation {
             let running =
-                processes.iter().filter(|(_, process)| process.is_there()).map(|(replica, _)| replica.clone());
+                node.processes.iter().filter(|(_, process)| process.is_running()).map(|(replica, _)| replica.clone());
             hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes()));
             disk.sync(plan, &mut hub.volumes(), now);
         }
         let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.config));
         let copies = generation.as_ref().map(|generation| disk.copies(&generation.config)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
+        let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
         Some(Heartbeat {
-            link: Default::default(),
-            floating_ips: Vec::new(),
-            clock: None,
-            runaway_ppm: None,
-            address: address.clone(),
-            api: Some(AgentUrl::new(false, address, 1)),
-            cache: None,
-            capacity: Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None },
+            api: Some(AgentUrl::new(false, address.clone(), 1)),
             drivers: vec!["exec".parse().expect("a name")],
-            info: Default::default(),
             generation: machine.number(),
-            replicas: machine.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
-            preparing: Vec::new(),
-            endpoints: BTreeMap::new(),
-            problems: Vec::new(),
+            replicas: machine.node.reports(now),
             system: Some(machine.system.report()),
-            disk: None,
-            foreign_ports: Vec::new(),
-            killed: Vec::new(),
-            archived_logs: Vec::new(),
-            demand: Vec::new(),
-            boot: None,
-            directory: None,
             copies,
-            backups: Vec::new(),
             inventory: Some(inventory),
-            log_sinks: Vec::new(),
-            leaving: false,
             returning,
             number: 0,
-            started: Timestamp::from_millis(machine.starts),
+            ..Heartbeat::new(Timestamp::from_millis(machine.starts), address, capacity)
         })
     }
 
-    /// Handles the response to the heartbeat that was sent at `sent`, and fetches the new generation if there is one. The
-    /// lease in the response counts only once that generation is applied. Otherwise it could be used for a singleton that
-    /// another node already has.
-    async fn handle_reply(&self, hub: &Arc<Hub>, server: &str, sent: Instant, reply: Reply) {
+    /// Handles the response to the heartbeat that was sent at `sent`, and fetches the new generation if there is one.
+    async fn handle_reply(&self, hub: &Arc<Hub>, server: &str, sent: u64, reply: Reply) {
+        // The shims of an agent that has exited still get the lease of its last heartbeat.
+        if let Some(fence) = reply.fence
+            && self.machine().is_up()
+        {
+            self.machine().node.extend_lease(sent + Millis::from(fence).get(), hub.trace.elapsed());
+        }
         if self.machine().agent == AgentState::Ended {
-            // The agent has exited, but the supervisors of its singletons still use the lease of its last heartbeat.
-            let mut machine = self.machine();
-            if let Some(fence) = reply.fence
-                && machine.is_up()
-            {
-                machine.fence = machine.fence.max(Some(sent + fence));
-            }
             return;
         }
         self.servers().set_leader_revision(reply.servers);
@@ -214,16 +189,8 @@ impl Agent {
         let now = hub.trace.elapsed();
         let mut machine = self.machine();
         machine.contact.extend(reply.server, now);
-        if !machine.is_up() {
-            return;
-        }
-        machine.apply_generation(now);
-        if let Some(fence) = reply.fence
-            && machine.number() >= reply.generation
-        {
-            machine.fence = machine.fence.max(Some(sent + fence));
-            // The attempts of jobs have waited for the lease.
-            machine.apply_generation(now);
+        if machine.is_up() {
+            machine.reconcile(now);
         }
     }
 
@@ -231,8 +198,9 @@ impl Agent {
         let mut machine = self.machine();
         if machine.is_up() && generation.number > machine.number() {
             hub.trace.note(format!("{} applies generation {}", self.node, generation.number));
+            machine.node.set_config(generation.config.clone());
             machine.generation = Some(generation);
-            machine.apply_generation(hub.trace.elapsed());
+            machine.reconcile(hub.trace.elapsed());
         }
     }
 
@@ -252,12 +220,13 @@ impl Agent {
     }
 
     /// Lets the agent exit after its next heartbeat, or starts another agent that takes over.
-    pub(crate) fn set_ending(&self, ending: bool) {
+    pub(crate) fn set_ending(&self, ending: bool, now: u64) {
         let mut machine = self.machine();
         machine.agent = if ending { AgentState::Ending } else { AgentState::Running };
         if !ending {
             machine.starts += 1;
             machine.secrets.clear();
+            machine.node.restart_agent(now);
         }
     }
 
@@ -284,44 +253,41 @@ impl Agent {
     /// Returns its processes, and the values of the secrets that each was started with, by version number.
     pub(crate) fn values(&self) -> Vec<(ReplicaId, BTreeMap<SecretVersion, String>)> {
         let machine = self.machine();
-        machine.processes.iter().map(|(replica, process)| (replica.clone(), process.secrets.clone())).collect()
+        machine.node.processes.iter().map(|(replica, process)| (replica.clone(), process.secrets.clone())).collect()
     }
 
     /// Crashes a random process.
     pub(crate) fn crash_one(&self, rng: &mut Rng, now: u64) {
         let mut machine = self.machine();
-        let count = machine.processes.len();
+        let count = machine.node.processes.len();
         if count > 0
-            && let Some(process) = machine.processes.values_mut().nth(rng.below(count))
+            && let Some(process) = machine.node.processes.values_mut().nth(rng.below(count))
         {
             process.crash(now);
         }
     }
 
-    /// Returns the singletons that run on this machine.
-    pub(crate) fn singletons(&self) -> Vec<ReplicaId> {
+    /// Returns the singletons and the attempts of jobs that run on this machine.
+    pub(crate) fn singletons(&self, now: u64) -> Vec<ReplicaId> {
         let machine = self.machine();
-        if machine.fence.is_none_or(|fence| fence <= Instant::now()) {
-            return Vec::new();
-        }
-        let runs = machine.processes.iter().filter(|(_, process)| process.is_singleton && process.is_there());
+        let runs = machine.node.processes.iter().filter(|(_, process)| process.holds_lease(now));
         runs.map(|(replica, _)| replica.clone()).collect()
     }
 
     /// Returns the attempts of jobs that run on this machine.
-    pub(crate) fn attempts(&self) -> Vec<ReplicaId> {
+    pub(crate) fn attempts(&self, now: u64) -> Vec<ReplicaId> {
         let machine = self.machine();
-        let fenced = machine.fence.is_none_or(|fence| fence <= Instant::now());
-        let runs = machine.processes.iter().filter(|(_, process)| process.runs_once() && !fenced);
+        let runs = machine.node.processes.iter().filter(|(_, process)| process.runs_once() && process.holds_lease(now));
         runs.map(|(replica, _)| replica.clone()).collect()
     }
 
     /// Returns its processes: the replica, its revision, and whether it is healthy.
     pub(crate) fn processes(&self) -> Vec<(ReplicaId, Revision, bool)> {
         let machine = self.machine();
-        let process =
-            |(replica, process): (&ReplicaId, &Process)| (replica.clone(), process.revision, process.is_healthy());
-        machine.processes.iter().map(process).collect()
+        let process = |(replica, process): (&ReplicaId, &Process)| {
+            (replica.clone(), process.incarnation.revision, process.is_healthy())
+        };
+        machine.node.processes.iter().map(process).collect()
     }
 
     fn servers(&self) -> MutexGuard<'_, KnownServers> {

@@ -1,6 +1,6 @@
 use icefield_spec::{
     Base, Bytes, Condition, Cpu, Dependency, Job, Machine, Millis, Name, Node, Port, RebootPolicy, Revision, Rules,
-    Run, SecretVersion, Service, ServiceName, Share, Spec, Spread, StorePath, Strategy, Unit, Update, Volume, Wait,
+    Run, SecretVersion, Service, Share, Spec, Spread, StorePath, Strategy, Unit, Update, Volume, Wait,
 };
 
 use crate::rng::Rng;
@@ -151,11 +151,6 @@ impl SpecVariant {
 
 /// The names of the services.
 pub(crate) const SERVICES: [&str; 5] = ["web", "api", SINGLETON, "store", "cart"];
-
-/// True if a service is a singleton.
-pub(crate) fn is_singleton(service: &ServiceName) -> bool {
-    service.as_str() == SINGLETON
-}
 
 /// Returns the name of a node.
 pub(crate) fn node_name(at: usize) -> Name {

@@ -170,9 +170,9 @@ async fn make(world: &Arc<World>, fault: Fault, lasts: Duration, mut rng: Rng) {
         }
         Fault::Upgrade(agent) => {
             hub.fault(kind, description);
-            world.agents[agent].set_ending(true);
+            world.agents[agent].set_ending(true, hub.trace.elapsed());
             sleep(lasts).await;
-            world.agents[agent].set_ending(false);
+            world.agents[agent].set_ending(false, hub.trace.elapsed());
         }
         Fault::ProcessCrash(agent) => {
             hub.fault(kind, description);

@@ -1,7 +1,7 @@
 //! A simulation of the whole control plane, with simulated time, network and disks.
 //!
 //! A seed determines a run. The run has servers with the real code of `icefield-raft` (Raft and its storage) and
-//! `icefield-server` (the leader's loop), model agents, and clients. All of them share one thread and a clock that
+//! `icefield-server` (the leader's loop), agents that decide with the real code of `icefield-agent-core`, and clients. All of them share one thread and a clock that
 //! stands still while anything is to be done. For some seconds there are faults: servers crash and lose unsynced data,
 //! messages are lost, delayed, duplicated and reordered, the network splits, clocks jump, and servers are replaced,
 //! added, removed and moved to other addresses. Then all faults end, and the cluster must become as declared.
@@ -9,7 +9,7 @@
 //! - [`run`] runs one seed and returns its [`Outcome`]. [`Tally`] adds up many.
 //! - [`warnings`] is a run of its own, in which machines fail with and without signs before.
 //! - [`restores`] is another, in which a database meets restores of old backups and errors in the file.
-//! - `world` puts the parts together: `server`, `agent` on its `machine` with `process`es and a `system`, and `client`,
+//! - `world` puts the parts together: `server`, `agent` on its `machine` with a `system`, and `client`,
 //!   on the `network` and on `disk`s. `transport` carries Raft messages.
 //! - `faults` causes the faults, and the `operator` changes the servers meanwhile.
 //! - `volumes` are the data on the machines, and their copies; `repositories` have their backups.
@@ -17,7 +17,7 @@
 //! - `observer` checks the `invariants` every few milliseconds. Each of them has a file.
 //! - `rng` provides all random numbers, and `trace` a hash that tells runs apart.
 //!
-//! HTTP, certificates, real agents and real processes are not simulated. The tests also run setups with a deliberate
+//! HTTP, certificates and real processes are not simulated. The tests also run setups with a deliberate
 //! fault, for example disks that sync nothing, to show that the invariants can fail.
 
 mod agent;
@@ -34,7 +34,6 @@ mod network;
 mod observer;
 mod operator;
 mod outcome;
-mod process;
 mod repositories;
 mod requester;
 pub mod restores;

@@ -2,13 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber, PlannedReplica};
-use icefield_spec::SecretVersion;
-use tokio::time::Instant;
+use icefield_spec::{SecretVersion, Unit};
 
-use crate::declare;
-use crate::process::Process;
 use crate::system::{Power, System};
 use crate::volumes::Disk;
+use icefield_node_model::{Blocker, Durations, Node};
 
 /// A simulated machine: its processes, its system, and the things on its disk and in its memory.
 #[derive(Debug)]
@@ -19,11 +17,9 @@ pub(crate) struct Machine {
     pub(crate) starts: u64,
     /// The newest generation that it has applied. It survives on the machine's disk.
     pub(crate) generation: Option<Generation>,
-    pub(crate) processes: BTreeMap<ReplicaId, Process>,
+    pub(crate) node: Node,
     /// The volumes on its disk.
     pub(crate) disk: Disk,
-    /// The expiry of the singleton lease.
-    pub(crate) fence: Option<Instant>,
     pub(crate) system: System,
     pub(crate) contact: Contact,
     /// The values of the secrets that it was given, by version number. They are only in memory.
@@ -57,9 +53,8 @@ impl Machine {
             agent: AgentState::Running,
             starts: 0,
             generation: None,
-            processes: BTreeMap::new(),
+            node: Node::new(Durations { warm_up: 200, job: 600 }),
             disk: Disk::default(),
-            fence: None,
             system: System::new(honest),
             contact: Contact::default(),
             secrets: BTreeMap::new(),
@@ -78,7 +73,7 @@ impl Machine {
 
     /// Stops all processes that do not survive a power cut, and forgets everything that is only in memory.
     pub(crate) fn stop(&mut self, now: u64) {
-        self.processes.retain(|_, process| process.outlives_power(now));
+        self.node.lose_power(now);
         self.secrets.clear();
         self.disk.lose_power();
     }
@@ -86,20 +81,20 @@ impl Machine {
     /// Starts the machine's processes again.
     pub(crate) fn start(&mut self, now: u64) {
         self.starts += 1;
-        self.fence = None;
+        self.node.restart_agent(now);
         if self.is_up() {
-            self.apply_generation(now);
+            self.reconcile(now);
         }
     }
 
     /// Advances the machine's system to the current time.
     pub(crate) fn pass_system(&mut self, now: u64) {
-        let healthy = self.processes.iter().filter(|(_, process)| process.is_healthy());
+        let healthy = self.node.processes.iter().filter(|(_, process)| process.is_healthy());
         let healthy: BTreeSet<ReplicaId> = healthy.map(|(replica, _)| replica.clone()).collect();
         match self.system.pass(self.generation.as_ref(), &healthy, self.contact.until, now) {
             Power::Stays => {}
             Power::GoesDown => {
-                let running = self.processes.iter().filter(|(_, process)| process.is_there());
+                let running = self.node.processes.iter().filter(|(_, process)| process.is_running());
                 self.restarted = Some(running.map(|(replica, _)| replica.clone()).collect());
                 self.stop(now);
             }
@@ -114,29 +109,22 @@ impl Machine {
         named.any(|number| !self.secrets.contains_key(number))
     }
 
-    /// Applies its generation: starts new replicas, stops removed ones, and replaces those with another revision. A
-    /// replica whose secrets are missing has to wait.
-    pub(crate) fn apply_generation(&mut self, now: u64) {
+    /// Lets the agent's core decide about the processes. A replica whose secrets are missing has to wait.
+    pub(crate) fn reconcile(&mut self, now: u64) {
         let Some(Generation { config: plan, .. }) = &self.generation else { return };
-        let is_sent = |replica: &ReplicaId| {
-            plan.sends.values().any(|send| send.cutover && send.owner.replica().as_ref() == Some(replica))
+        let secrets = |unit: &Unit| -> Option<BTreeMap<_, _>> {
+            unit.secrets.values().map(|number| Some((*number, self.secrets.get(number)?.clone()))).collect()
         };
-        self.processes.retain(|replica, process| {
-            let is_of =
-                |planned: &PlannedReplica| (planned.revision, planned.restart) == (process.revision, process.restart);
-            plan.replicas.get(replica).is_some_and(is_of) && !is_sent(replica)
-        });
-        let may_fenced = self.fence.is_some_and(|fence| Instant::now() < fence);
-        for (replica, PlannedReplica { restart, .. }) in &plan.replicas {
-            let Some(planned) = plan.unit(replica) else { continue };
-            if (planned.unit.once && !may_fenced) || is_sent(replica) {
-                continue;
+        let blocker = |replica: &ReplicaId, _: &PlannedReplica, unit: &Unit| {
+            if plan.sends.values().any(|send| send.cutover && send.owner.replica().as_ref() == Some(replica)) {
+                return Some(Blocker::Held("its volumes move"));
             }
-            let own = planned.unit.secrets.values().map(|number| Some((*number, self.secrets.get(number)?.clone())));
-            let Some(secrets) = own.collect::<Option<BTreeMap<_, _>>>() else { continue };
-            let is_singleton = planned.unit.once || declare::is_singleton(&replica.service);
-            let start = || Process::start(&planned.unit, secrets, is_singleton, *restart, now);
-            self.processes.entry(replica.clone()).or_insert_with(start);
+            secrets(unit).is_none().then_some(Blocker::Waiting("its secrets"))
+        };
+        for replica in self.node.reconcile(blocker, now) {
+            if let (Some(process), Some(planned)) = (self.node.processes.get_mut(&replica), plan.unit(&replica)) {
+                process.secrets = secrets(&planned.unit).unwrap_or_default();
+            }
         }
     }
 }

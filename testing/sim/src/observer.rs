@@ -17,8 +17,8 @@ use crate::invariants::versions::{self, Versions};
 use crate::invariants::waves::{self, Waves};
 use crate::invariants::zones::{self, Zones};
 use crate::invariants::{
-    acknowledged, contact, drains, holders, jobs, mixed_revisions, reboots, rules, secrets, service_rollback, surge,
-    votes,
+    acknowledged, config_hashes, contact, drains, holders, jobs, mixed_revisions, reboots, rules, secrets,
+    service_rollback, surge, votes,
 };
 use crate::system::SystemView;
 use crate::world::World;
@@ -54,6 +54,7 @@ impl Observer {
             hub.trace.mark([server.number as u64, server.incarnation, state.version.get()], &[]);
             hub.check(agreement::NAME, self.agreement.check(server.group.name(), &state));
             hub.check(generations::NAME, self.generations.check(server.incarnation, &state));
+            hub.check(config_hashes::NAME, config_hashes::check(&state));
             hub.check(rules::NAME, rules::check(&state));
             hub.check(surge::NAME, surge::check(&state));
             hub.check(service_rollback::NAME, service_rollback::check(&state));
@@ -71,7 +72,7 @@ impl Observer {
         self.observe_systems(world);
         let singletons = |agent: &Arc<crate::agent::Agent>| {
             let node = agent.node.clone();
-            agent.singletons().into_iter().map(move |replica| (node.clone(), replica))
+            agent.singletons(hub.trace.elapsed()).into_iter().map(move |replica| (node.clone(), replica))
         };
         let running: Vec<_> = world.agents.iter().flat_map(singletons).collect();
         if running.len() > 1
@@ -81,7 +82,7 @@ impl Observer {
         }
         let attempts = |agent: &Arc<crate::agent::Agent>| {
             let node = agent.node.clone();
-            agent.attempts().into_iter().map(move |replica| (node.clone(), replica))
+            agent.attempts(hub.trace.elapsed()).into_iter().map(move |replica| (node.clone(), replica))
         };
         let running: Vec<_> = world.agents.iter().flat_map(attempts).collect();
         if let Some(state) = self.agreement.newest() {

@@ -6,6 +6,7 @@ pub(crate) mod agreement;
 pub(crate) mod availability;
 pub(crate) mod base_rollback;
 pub(crate) mod canary;
+pub(crate) mod config_hashes;
 pub(crate) mod contact;
 pub(crate) mod convergence;
 pub(crate) mod drains;

@@ -8,13 +8,13 @@ use icefield_api::{
 };
 use icefield_placement::ReplicaId;
 use icefield_plan::{BackupTaskId, Generation, GenerationNumber, PlannedReplica, VolumeId};
-use icefield_spec::{Bytes, Cpu, Membership, Millis, Timestamp};
+use icefield_spec::{Bytes, Cpu, Millis, Timestamp};
 
-use crate::process::Process;
 use crate::restic::Restic;
 use crate::system::System;
+use icefield_node_model::{Blocker, Durations, Node};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Agent {
     /// False for a node without power, which has no processes and sends nothing.
     pub(crate) powered: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Agent {
     pub(crate) number: GenerationNumber,
     /// The newest generation that it has received.
     newest: Option<Generation>,
-    pub(crate) processes: BTreeMap<ReplicaId, Process>,
+    pub(crate) node: Node,
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<icefield_api::VolumeCopy>,
     /// The volumes on its disk.
@@ -54,8 +54,8 @@ pub(crate) struct Agent {
     reported: Option<Heartbeat>,
     known: bool,
     reports: u64,
-    /// The time until which it may run its singletons.
-    fence: u64,
+    /// The time of the last pass.
+    now: u64,
 }
 
 /// A message of an agent.
@@ -67,13 +67,36 @@ pub(crate) enum Said {
 
 impl Agent {
     pub(crate) fn new() -> Self {
-        Self { powered: true, connected: true, ..Self::default() }
+        Self {
+            powered: true,
+            connected: true,
+            paused: 0,
+            delay: 0,
+            number: GenerationNumber::NONE,
+            newest: None,
+            node: Node::new(Durations { warm_up: 300, job: 1_000 }),
+            copies: Vec::new(),
+            disk: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            system: None,
+            killed: Vec::new(),
+            clock: None,
+            preparing: Vec::new(),
+            info: Default::default(),
+            started: 0,
+            spoke: 0,
+            message: None,
+            reported: None,
+            known: false,
+            reports: 0,
+            now: 0,
+        }
     }
 
     /// Cuts the node's power: all processes end.
     pub(crate) fn lose_power(&mut self) {
         self.powered = false;
-        self.processes.clear();
+        self.node.lose_power(self.now);
         self.restart();
     }
 
@@ -83,22 +106,22 @@ impl Agent {
         self.message = None;
         self.reported = None;
         self.known = false;
-        self.fence = 0;
+        self.node.restart_agent(self.now);
     }
 
     /// Advances the node to `now`: processes continue, and their supervisors kill singletons whose time is over.
     pub(crate) fn pass(&mut self, now: u64) {
         let running = self.system.as_ref().and_then(|system| system.report.running.as_ref());
         let is_broken = running.is_some_and(|system| system.as_str().contains("broken"));
-        for process in self.processes.values_mut() {
-            process.pass(now);
+        self.now = now;
+        self.node.pass(now);
+        for process in self.node.processes.values_mut() {
             if is_broken && process.is_healthy() {
                 process.crash(now);
             }
         }
-        self.processes.retain(|_, process| process.fence.is_none_or(|fence| now < fence) || process.is_killed(now));
         if now >= self.paused {
-            self.start(now);
+            self.reconcile(now);
             if let (Some(system), Some(newest)) = (&mut self.system, &self.newest) {
                 system.pass(newest.config.nixos.as_ref(), newest.number, now);
             }
@@ -149,64 +172,50 @@ impl Agent {
         now: u64,
     ) {
         self.known = known;
-        self.fence = self.fence.max(fence.map_or(0, |fence| sent + fence.get()));
-        for process in self.processes.values_mut() {
-            process.fence = process.fence.map(|before| before.max(self.fence));
+        if let Some(fence) = fence {
+            self.node.extend_lease(sent + fence.get(), now);
         }
         if let Some(offered) = newest.as_mut().filter(|offered| offered.config.recovering) {
             offered.config.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.config));
         }
         self.newest = newest;
         if now >= self.paused {
-            self.adopt(now);
+            self.reconcile(now);
         }
     }
 
-    /// Stops processes whose replica is gone or has another revision or restart.
-    fn adopt(&mut self, now: u64) {
-        let Some(generation) = &self.newest else { return };
-        assert!(generation.number >= self.number, "an agent refuses an older generation");
-        self.number = generation.number;
-        let plan = &generation.config;
-        self.processes.retain(|replica, process| {
-            let is_of =
-                |planned: &PlannedReplica| (planned.revision, planned.restart) == (process.revision, process.restart);
-            plan.replicas.get(replica).is_some_and(is_of)
-        });
-        self.start(now);
-    }
-
-    /// Starts new replicas; singletons only while it may run them.
-    fn start(&mut self, now: u64) {
-        let Some(plan) = self.newest.as_ref().map(|generation| &generation.config) else { return };
-        for (replica, PlannedReplica { restart, volumes, lineage, .. }) in &plan.replicas {
-            let unit = &plan.unit(replica).expect("a plan holds the unit of each of its replicas").unit;
-            for (key, planned) in volumes {
-                let (owner, key) = VolumeOwner::of(replica, unit.once).resolve(unit, key);
-                if let Some(metadata) = VolumeMetadata::update(planned, &owner, &key, self.disk.get(&planned.id)) {
-                    self.disk.insert(planned.id, StoredVolume { metadata: Some(metadata), mounted: false });
+    /// Applies its newest generation: prepares volumes, and lets the agent's core decide about processes.
+    fn reconcile(&mut self, now: u64) {
+        if let Some(Generation { number, config, .. }) = &self.newest {
+            assert!(*number >= self.number, "an agent refuses an older generation");
+            if std::mem::replace(&mut self.number, *number) != *number {
+                self.node.set_config(config.clone());
+            }
+            for (replica, PlannedReplica { revision, volumes, .. }) in &config.replicas {
+                let unit = &config.units[revision].unit;
+                for (key, planned) in volumes {
+                    let (owner, key) = VolumeOwner::of(replica, unit.once).resolve(unit, key);
+                    if let Some(metadata) = VolumeMetadata::update(planned, &owner, &key, self.disk.get(&planned.id)) {
+                        self.disk.insert(planned.id, StoredVolume { metadata: Some(metadata), mounted: false });
+                    }
                 }
             }
-            let is_ready = |key| {
-                let planned = volumes.get(key).filter(|planned| planned.preparation.is_none());
-                planned.is_some_and(|planned| VolumeFault::of(planned, self.disk.get(&planned.id)).is_none())
-            };
-            if self.preparing.contains(replica) {
-                continue;
-            }
-            if !unit.local_volumes().all(is_ready) || unit.is_singleton() && now >= self.fence {
-                continue;
-            }
-            let fence = unit.is_singleton().then_some(self.fence);
-            self.processes.entry(replica.clone()).or_insert_with(|| {
-                let mut process = Process::start(unit, replica.index.get(), *restart, fence, now);
-                process.is_joining = lineage.is_some_and(|lineage| lineage.membership == Membership::Joining);
-                process
-            });
         }
+        let blocker =
+            |replica: &ReplicaId, PlannedReplica { volumes, .. }: &PlannedReplica, unit: &icefield_spec::Unit| {
+                let is_ready = |key| {
+                    let planned = volumes.get(key).filter(|planned| planned.preparation.is_none());
+                    planned.is_some_and(|planned| VolumeFault::of(planned, self.disk.get(&planned.id)).is_none())
+                };
+                if self.preparing.contains(replica) {
+                    return Some(Blocker::Waiting("its image"));
+                }
+                (!unit.local_volumes().all(is_ready)).then_some(Blocker::Waiting("its volumes"))
+            };
+        self.node.reconcile(blocker, now);
     }
 
-    fn heartbeat(&self, now: u64) -> Heartbeat {
+    fn heartbeat(&mut self, now: u64) -> Heartbeat {
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
         Heartbeat {
             number: 0,
@@ -224,7 +233,7 @@ impl Agent {
                 .collect(),
             clock: self.clock.clone(),
             generation: self.number,
-            replicas: self.processes.iter().map(|(replica, process)| process.report(replica, now)).collect(),
+            replicas: self.node.reports(now),
             system: self.system.as_ref().map(|system| system.report.clone()),
             ..Heartbeat::new(Timestamp::from_millis(self.started), "10.0.0.1".parse().expect("an address"), capacity)
         }

@@ -117,7 +117,7 @@ fn no_replica_is_replaced_on_a_node_while_it_switches() {
     world.apply(&with_web("v2"));
     world.until(300_000, |world| {
         for node in switching(world) {
-            assert!(world.agents[node].processes.values().all(|process| process.is_healthy()), "{node}");
+            assert!(world.agents[node].node.processes.values().all(|process| process.is_healthy()), "{node}");
         }
         done(world) == 7 && world.is_settled()
     });

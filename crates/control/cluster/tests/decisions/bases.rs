@@ -151,7 +151,7 @@ fn a_node_is_drained_for_its_restart_and_takes_replicas_after() {
     world.until(300_000, |world| {
         for (node, agent) in &world.agents {
             let state = agent.system.as_ref().unwrap().report.state;
-            let on_it = agent.processes.len();
+            let on_it = agent.node.processes.len();
             assert!(state != SystemState::Rebooting || on_it == 0, "{node} restarts under {on_it} replicas");
             drained.set(drained.get() || world.state.nodes[node].draining);
         }
@@ -233,7 +233,7 @@ fn an_uncordoned_node_is_not_rebooted() {
     world.until(120_000, |world| {
         let agent = &world.agents[&node];
         let restarts = agent.system.as_ref().unwrap().report.state == SystemState::Rebooting;
-        assert!(!restarts || agent.processes.is_empty(), "{:#?}", world.summary());
+        assert!(!restarts || agent.node.processes.is_empty(), "{:#?}", world.summary());
         !world.state.bases["std"].rollout.is_in_progress()
     });
     assert_eq!(rollout(&world), RolloutState::RolledBack);

@@ -50,7 +50,7 @@ fn restarts_and_reloads_take_turns() {
     for index in [0, 1] {
         world.rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(index)));
     }
-    let processes = world.agents.values_mut().flat_map(|agent| &mut agent.processes);
+    let processes = world.agents.values_mut().flat_map(|agent| &mut agent.node.processes);
     processes.filter(|(replica, _)| replica.index.get() > 1).for_each(|(_, process)| process.needs_reload = true);
     world.run(100);
     let queued = world.status().services.remove(0).rollout.unwrap().queued_restarts;
@@ -84,6 +84,6 @@ fn a_rollout_excuses_only_the_replicas_that_it_replaces() {
         world.now >= end
     });
     let node = world.node_of("web/3").unwrap();
-    world.agents.get_mut(&node).unwrap().processes.get_mut(&"web/3".parse().unwrap()).unwrap().crash(world.now);
+    world.agents.get_mut(&node).unwrap().node.processes.get_mut(&"web/3".parse().unwrap()).unwrap().crash(world.now);
     world.until(1_000, |world| world.status().conditions.iter().any(|one| one.kind == ConditionKind::ServiceDegraded));
 }

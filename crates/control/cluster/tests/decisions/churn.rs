@@ -119,7 +119,7 @@ fn apply_event(world: &mut World, any_event: &ChaosEvent) {
         ChaosEvent::Reconnect(node) => world.agents.get_mut(format!("n{node}").as_str()).unwrap().connected = true,
         ChaosEvent::Crash { at } => {
             let now = world.now;
-            let mut processes = world.agents.values_mut().flat_map(|agent| agent.processes.values_mut());
+            let mut processes = world.agents.values_mut().flat_map(|agent| agent.node.processes.values_mut());
             if let Some(process) = processes.nth(at) {
                 process.crash(now);
             }

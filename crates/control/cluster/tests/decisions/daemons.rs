@@ -79,7 +79,7 @@ fn observations_alone_trigger_no_placement() {
     for _ in 0..20 {
         world.run(500);
         let now = world.now;
-        world.agents.get_mut("n1").unwrap().processes.values_mut().for_each(|process| process.crash(now));
+        world.agents.get_mut("n1").unwrap().node.processes.values_mut().for_each(|process| process.crash(now));
     }
     assert_eq!(world.decisions(), decisions, "neither heartbeats nor crashes are a reason");
 }

@@ -11,7 +11,7 @@ pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text:
     text.parse().unwrap()
 }
 
-/// Returns a unit of a version. The version's name decides how its processes behave; see [`crate::process`].
+/// Returns a unit of a version. The version's name decides how its processes behave; see [`icefield_node_model::Process`].
 pub(crate) fn unit(version: &str) -> Unit {
     Unit::new(Run::Exec { command: vec!["serve".into(), version.into()] }, Cpu::from_millis(500), Bytes::new(64 << 20))
 }

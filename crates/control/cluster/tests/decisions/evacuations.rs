@@ -50,7 +50,7 @@ fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_lea
         world.agents.get_mut("n1").unwrap().connected = true;
         for _ in 0..20 {
             world.run(50);
-            assert_eq!(world.agents["n1"].processes.len(), 1, "its replica was stopped");
+            assert_eq!(world.agents["n1"].node.processes.len(), 1, "its replica was stopped");
         }
         assert_eq!((world.state.placed.placement(), world.state.nodes["n1"].hash), (&placement, hash));
         assert!(world.state.unreachable.is_empty() && !world.state.nodes["n1"].lost);
@@ -63,7 +63,7 @@ fn a_node_that_returns_without_its_processes_leaves_the_replacements_alone() {
     cut(&mut world, "n1");
     let placement = world.state.placed.placement().clone();
     let agent = world.agents.get_mut("n1").unwrap();
-    agent.processes.clear();
+    agent.node.processes.clear();
     agent.connected = true;
     world.until(500, |world| world.state.unreachable.is_empty());
     assert!(!world.state.nodes["n1"].lost);

@@ -117,6 +117,6 @@ fn a_returned_node_gets_nothing_before_it_has_stopped_what_is_not_its_own() {
         assert_eq!(world.state.placed.on_node("n1").count(), 0);
         world.run(50);
     }
-    assert!(world.agents["n1"].processes.is_empty());
+    assert!(world.agents["n1"].node.processes.is_empty());
     world.until(10_000, World::is_settled);
 }

@@ -51,7 +51,8 @@ fn outcomes(run: &JobRun) -> Vec<AttemptOutcome> {
 
 /// Waits until the job runs, and returns its node.
 fn node(world: &mut World) -> String {
-    let runs = |world: &World| world.agents.values().any(|agent| agent.processes.values().any(|one| one.runs_once()));
+    let runs =
+        |world: &World| world.agents.values().any(|agent| agent.node.processes.values().any(|one| one.runs_once()));
     world.until(20_000, runs);
     let (_, attempt) = world.state.jobs["move"].open().unwrap();
     attempt.node.clone().unwrap().to_string()
@@ -173,7 +174,7 @@ fn the_deadline_bounds_all_attempts_together() {
     assert_eq!((run.outcome, run.message.as_str()), (Some(RunOutcome::Failed), "deadline of 30s exceeded"));
     assert_eq!(outcomes(&run), [AttemptOutcome::Stopped]);
     world.until(10_000, |world| world.state.holders.is_empty());
-    assert!(world.agents.values().all(|agent| agent.processes.is_empty()));
+    assert!(world.agents.values().all(|agent| agent.node.processes.is_empty()));
 }
 
 #[test]

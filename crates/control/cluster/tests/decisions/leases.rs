@@ -77,7 +77,7 @@ fn the_numbers_of_generations_go_on_when_a_node_is_declared_again() {
     let mut world = World::settled(&web(2, "v1", 2));
     world.apply(&web(1, "v1", 2));
     world.until(10_000, World::is_settled);
-    assert_eq!(world.agents["n2"].processes.len(), 0);
+    assert_eq!(world.agents["n2"].node.processes.len(), 0);
     let before = record(&world, "n2").generation;
     world.apply(&web(2, "v1", 8));
     world.until(10_000, World::is_settled);

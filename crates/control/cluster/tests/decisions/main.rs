@@ -23,7 +23,6 @@ mod jobs;
 mod large;
 mod leases;
 mod passwords;
-mod process;
 mod rebalance;
 mod reservations;
 mod restarts;

@@ -47,7 +47,7 @@ fn accept(world: &mut World) -> Vec<u64> {
     let versions = &generation.config.replicas[&replica].secret_versions;
     let given = view::secrets_of(&world.state, &node);
     assert!(versions["password"].iter().all(|version| given.contains_key(version)));
-    let process = world.agents.get_mut(&node).unwrap().processes.get_mut(&replica).unwrap();
+    let process = world.agents.get_mut(&node).unwrap().node.processes.get_mut(&replica).unwrap();
     process.secret_versions = Some(Revision::of(versions));
     versions["password"].iter().map(|version| version.get()).collect()
 }

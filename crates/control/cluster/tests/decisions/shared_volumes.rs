@@ -95,7 +95,7 @@ fn old_and_new_users_wait_for_a_dead_node_until_all_data_is_released() {
     world.apply(&more);
     for owner in ["shared:x", "db/0", "shared:y"] {
         world.run(2_000);
-        assert!(world.agents.values().all(|agent| agent.processes.is_empty()), "before {owner}");
+        assert!(world.agents.values().all(|agent| agent.node.processes.is_empty()), "before {owner}");
         step(&mut world, VolumeStep::Release { owner: owner.parse().unwrap() });
     }
     world.until(30_000, |world| ["api", "db", "new", "web"].map(|service| world.healthy(service)) == [2, 1, 1, 2]);

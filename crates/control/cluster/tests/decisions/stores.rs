@@ -35,7 +35,7 @@ fn lineage(world: &World) -> (Vec<(u32, Membership)>, u64) {
 fn after_a_failover() -> World {
     let mut world = World::settled(&database("v1", 3));
     let node = world.node_of("db/0").unwrap();
-    world.agents.get_mut(&node).unwrap().processes.clear();
+    world.agents.get_mut(&node).unwrap().node.processes.clear();
     world.run(3_000);
     assert_eq!(world.primaries.last().unwrap().to_string(), "db/2");
     world
@@ -121,7 +121,7 @@ fn members_that_return_while_a_store_shrinks_get_the_revision_of_the_others() {
     world.run(2_000);
     // Without a quorum, the last one is neither active nor ready.
     let last = world.node_of("db/0").unwrap();
-    for process in world.agents.get_mut(&last).unwrap().processes.values_mut() {
+    for process in world.agents.get_mut(&last).unwrap().node.processes.values_mut() {
         process.is_joining = true;
         process.active = Some(false);
         process.crash(world.now);
@@ -158,7 +158,7 @@ fn a_store_without_an_active_replica_does_not_shrink_until_a_copy_is_chosen() {
         lose(&mut world, &node);
     }
     let survivor = world.node_of("db/1").unwrap();
-    world.agents.get_mut(&survivor).unwrap().processes.values_mut().for_each(|process| process.active = None);
+    world.agents.get_mut(&survivor).unwrap().node.processes.values_mut().for_each(|process| process.active = None);
     world.run(1_000);
     world.apply(&database("v1", 1));
     world.run(30_000);
@@ -199,7 +199,7 @@ fn a_survivor_without_a_quorum_does_not_hide_the_way_out() {
         world.agents.get_mut(node).unwrap().lose_power();
     }
     world.until(600_000, |world| lost.iter().all(|node| world.state.nodes[node].lost));
-    for process in world.agents.get_mut(&survivor).unwrap().processes.values_mut() {
+    for process in world.agents.get_mut(&survivor).unwrap().node.processes.values_mut() {
         process.is_joining = true;
         process.active = Some(false);
         process.crash(world.now);

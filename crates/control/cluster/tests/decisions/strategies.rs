@@ -126,8 +126,10 @@ fn a_canary_that_fails_while_it_is_held_rolls_back() {
     world.run(50_000);
     for _ in 0..4 {
         let now = world.now;
-        let agents = world.agents.values_mut().flat_map(|agent| agent.processes.values_mut());
-        agents.filter(|process| only("v2").contains(&process.revision)).for_each(|process| process.crash(now));
+        let agents = world.agents.values_mut().flat_map(|agent| agent.node.processes.values_mut());
+        agents
+            .filter(|process| only("v2").contains(&process.incarnation.revision))
+            .for_each(|process| process.crash(now));
         world.run(400);
     }
     world.until(10_000, World::is_rolled_back);

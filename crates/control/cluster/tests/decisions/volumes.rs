@@ -45,7 +45,7 @@ fn a_rollout_and_a_drain_leave_it_where_it_is() {
 /// Returns the volumes that the running processes of `replica` were planned with.
 pub(crate) fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
     let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
-    let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
+    let nodes = world.agents.iter().filter(|(_, agent)| agent.node.processes.contains_key(&replica));
     let plans = nodes.filter_map(|(node, _)| world.state.offered_config(node));
     plans.flat_map(|offered| offered.config.replicas[&replica].volume_ids().into_values()).collect()
 }
@@ -137,9 +137,9 @@ fn a_missing_directory_is_reported_and_never_created_again() {
     let home = world.node_of("web/0").unwrap();
     let agent = world.agents.get_mut(&home).unwrap();
     let disk = std::mem::take(&mut agent.disk);
-    agent.processes.clear();
+    agent.node.processes.clear();
     world.run(20_000);
-    assert!(world.agents[&home].disk.is_empty() && world.agents[&home].processes.is_empty());
+    assert!(world.agents[&home].disk.is_empty() && world.agents[&home].node.processes.is_empty());
     assert_condition(&world, "its directory is missing");
     world.agents.get_mut(&home).unwrap().disk = disk;
     world.until(20_000, World::is_settled);

@@ -178,7 +178,7 @@ impl World {
 
     /// Does what the members of "db" do among themselves: if none is active, the healthy one with the highest index takes over.
     fn elect(&mut self) {
-        let processes = self.agents.values_mut().flat_map(|agent| &mut agent.processes);
+        let processes = self.agents.values_mut().flat_map(|agent| &mut agent.node.processes);
         let mut members: BTreeMap<_, _> = processes.filter(|(replica, _)| replica.service == *"db").collect();
         if members.values().any(|process| process.active == Some(true)) {
             members.values_mut().for_each(|process| process.is_joining = false);
@@ -303,12 +303,12 @@ impl World {
         let mut running: BTreeMap<&ReplicaId, &Name> = BTreeMap::new();
         let mut jobs: BTreeMap<&ServiceName, &ReplicaId> = BTreeMap::new();
         for (node, agent) in &self.agents {
-            for (replica, _) in agent.processes.iter().filter(|(_, process)| process.runs_once()) {
+            for (replica, _) in agent.node.processes.iter().filter(|(_, process)| process.runs_once()) {
                 if let Some(other) = jobs.insert(&replica.service, replica) {
                     panic!("{replica} and {other} run at once: {:#?}", self.summary());
                 }
             }
-            for (replica, _) in agent.processes.iter().filter(|(_, process)| process.fence.is_some()) {
+            for (replica, _) in agent.node.processes.iter().filter(|(_, process)| process.holds_lease(self.now)) {
                 if let Some(other) = running.insert(replica, node) {
                     panic!("{replica} runs on {other} and on {node}: {:#?}", self.summary());
                 }
@@ -323,7 +323,7 @@ impl World {
 
     /// Returns how many replicas of a service are really healthy, wherever they run.
     pub(crate) fn healthy(&self, service: &str) -> usize {
-        let processes = self.agents.values().flat_map(|agent| &agent.processes);
+        let processes = self.agents.values().flat_map(|agent| &agent.node.processes);
         processes.filter(|(replica, process)| replica.service == *service && process.is_healthy()).count()
     }
 
@@ -419,11 +419,11 @@ impl World {
         }
         let mut running = 0;
         let as_wanted = self.agents.iter().all(|(node, agent)| {
-            running += agent.processes.len();
-            agent.processes.iter().all(|(replica, process)| {
+            running += agent.node.processes.len();
+            agent.node.processes.iter().all(|(replica, process)| {
                 let placed = self.state.placed.get(replica).is_some_and(|assignment| assignment.node == *node);
                 let declared = spec.fleet_node(node.as_str()).is_some();
-                placed && declared && process.is_healthy() && wanted.get(replica) == Some(&process.revision)
+                placed && declared && process.is_healthy() && wanted.get(replica) == Some(&process.incarnation.revision)
             })
         });
         done && as_wanted && running == wanted.len()
