@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use icefield::{CommandError, packages};
+use icefield::{CommandError, apply};
 use icefield_api::operations::GetCaller;
 use icefield_api::{ApplyRequest, SecretRequest, SecretValue, Stack};
 use icefield_client::Client;
@@ -135,7 +135,7 @@ impl Draft {
 
     /// Uploads the package, unless the cluster has it.
     pub(super) async fn upload(&self, client: &Client) -> Result<(), CommandError> {
-        Ok(packages::send(client, &self.spec, |_| {}).await?)
+        Ok(apply::upload(client, &self.spec, &Default::default()).await?)
     }
 
     /// Starts the run, whose package has been uploaded.

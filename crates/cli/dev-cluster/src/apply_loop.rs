@@ -1,7 +1,7 @@
+use icefield_build::apply::ApplyOptions;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, ApplyResponse, ErrorCode};
-use icefield_build::packages;
 use icefield_build::packages::SendError;
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
@@ -57,15 +57,10 @@ pub async fn apply(
     let request = ApplyRequest::unconditional(spec);
     let start = Instant::now();
     loop {
-        let sent = packages::send(client, &request.spec, |_| {}).await;
-        let applied = match sent {
-            Ok(()) => client.apply(&request).await,
-            Err(SendError::Client(error)) => Err(error),
-            Err(SendError::Other(error)) => return Err(error),
-        };
-        let error = match applied {
+        let error = match icefield_build::apply::apply(client, &request, &ApplyOptions::default()).await {
             Ok(response) => return Ok(response),
-            Err(error) => error,
+            Err(SendError::Client(error)) => error,
+            Err(SendError::Other(error)) => return Err(error),
         };
         if let ClientError::Rejected(body) = &error
             && body.code == ErrorCode::UnknownSecret

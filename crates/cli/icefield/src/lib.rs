@@ -44,7 +44,7 @@ mod uploaded_files;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-pub use icefield_build::packages;
+pub use icefield_build::{apply, packages};
 use icefield_command::environment::own_binary;
 pub use icefield_command::{CommandError, paint};
 use icefield_worker::TemplateWorker;

@@ -96,7 +96,9 @@ fn reason(condition: &NodeCondition) -> Option<String> {
     match &condition.kind {
         NodeConditionKind::Unreachable => Some(format!("server {server} is unreachable")),
         NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
-        NodeConditionKind::CertificateExpiring { .. } | NodeConditionKind::RunawayClock { .. } => None,
+        NodeConditionKind::CertificateExpiring { .. }
+        | NodeConditionKind::RunawayClock { .. }
+        | NodeConditionKind::UnreadableConfig { .. } => None,
     }
 }
 

@@ -62,6 +62,7 @@ impl DriverResults {
         });
         let info = NodeInfo {
             version: env!("CARGO_PKG_VERSION").into(),
+            supports: icefield_api::ClusterVersion::SUPPORTED,
             system: format!("{}-linux", std::env::consts::ARCH).into(),
             tools: tools.collect(),
             driver_checks: checked.collect(),

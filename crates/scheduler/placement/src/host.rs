@@ -45,6 +45,8 @@ pub enum Schedulability {
     Suspect,
     /// The node is under disk pressure. It keeps its replicas, but is unschedulable.
     Full,
+    /// The node's agent cannot read its config. It keeps its replicas, but is unschedulable.
+    Incompatible,
     /// The node keeps its replicas, but is unschedulable.
     Cordoned,
     /// The node is being drained gradually. It is unschedulable, and keeps each replica until that one is evicted.

@@ -4,15 +4,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use console::Term;
 use icefield_api::PlannedScale;
-use icefield_build::packages;
+use icefield_build::apply::{ApplyOptions, apply, upload};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
 use icefield_command::format::shortened;
 use icefield_command::paint::style;
-use icefield_command::rollout::{FailedObject, Failure, Progress, RolloutScope, StatusFollower, progress};
-use icefield_nix::Nix;
-use icefield_spec::{Millis, Revision, Spec};
+use icefield_command::rollout::{FailedObject, Failure, Progress, RolloutScope, RolloutWatch, progress};
+use icefield_spec::{Millis, Revision};
 
 use crate::args::ClusterArgs;
 use crate::args::build::BuildArgs;
@@ -65,6 +64,7 @@ impl ApplyArgs {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let spec_args = &arguments.spec_args;
     let saved = match spec_args.version {
+        // An earlier version comes from the cluster, so FILE is not read.
         Some(_) => None,
         None => SavedPlan::read(&spec_args.source.file)?,
     };
@@ -82,6 +82,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             ((own.request, own.selection), None)
         }
     };
+    // The builds above may take minutes, and the plan must be as fresh as possible when it is confirmed.
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let part = request.stack_name().cloned();
@@ -101,9 +102,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         let resets_scale = report.scaled.iter().any(PlannedScale::clears_override);
         if report.changes.is_empty() && report.unplaced.is_empty() && !resets_scale {
             // Backups do not include packages, so a restored cluster needs them uploaded again.
-            send_packages(&client, &request.spec, &arguments.build).await?;
+            upload(&client, &request.spec, &apply_options(&client, &arguments.build)).await?;
             return unchanged(&client, scope, arguments).await;
         }
+        // The server checks this, too, but only after the question and the uploads.
         if !report.unplaced.is_empty() && !arguments.allow_unplaced {
             return Err(CommandError::new("some replicas are unschedulable; nothing was changed")
                 .hint("use --allow-unplaced to continue without them"));
@@ -115,6 +117,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             return Err(CommandError::new("not applied"));
         }
         request.allow_unplaced = arguments.allow_unplaced;
+        // The server rejects the request if what was planned no longer holds.
         request.expect = report.basis;
         // With --yes nobody has reviewed this plan, so only a concurrent apply invalidates it, not a change of placements.
         if let Some(expect) = request.expect.as_mut()
@@ -123,9 +126,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         {
             expect.plan = None;
         }
-        send_packages(&client, &request.spec, &arguments.build).await?;
-        let parent = std::env::var(icefield_api::TraceParent::ENV_VAR).ok().and_then(|text| text.parse().ok());
-        let applied = client.apply_traced(&request, parent).await?;
+        // Nothing is uploaded before the confirmation, so a declined apply costs the servers no space.
+        let applied = apply(&client, &request, &apply_options(&client, &arguments.build)).await?;
         applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
         if arguments.no_wait {
             output::line(&format!("applied spec {}", applied.revision.short()))?;
@@ -149,17 +151,16 @@ fn prepare(cluster: &ClusterArgs, prerequisites: Prerequisites, yes: bool) -> Re
     connect::runtime()?.block_on(prerequisites.establish(&client))
 }
 
-/// Uploads the packages and Nix closures that a spec refers to.
-pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArgs) -> Result<(), CommandError> {
-    let report = |line: &str| output::print_to_stderr(&format!("{line}\n"));
-    packages::send(client, spec, report).await?;
-    // A development cluster shares this machine's store.
-    if build.cache.is_some() || connect::is_dev_cluster(client) || packages::closures_of(spec).is_empty() {
-        return Ok(());
+/// Returns the options of an apply from this machine.
+pub(crate) fn apply_options(client: &Client, build: &BuildArgs) -> ApplyOptions<'static> {
+    // With --cache, the build has copied the closures. A development cluster shares this machine's store.
+    let uploads_closures = build.cache.is_none() && !connect::is_dev_cluster(client);
+    ApplyOptions {
+        nix: uploads_closures.then(|| build.nix.config()),
+        report: Some(&|line| output::print_to_stderr(&format!("{line}\n"))),
+        trace: std::env::var(icefield_api::TraceParent::ENV_VAR).ok().and_then(|text| text.parse().ok()),
+        ..ApplyOptions::default()
     }
-    // Without Nix, the spec was built elsewhere.
-    let Ok(nix) = Nix::find(build.nix.config()) else { return Ok(()) };
-    packages::publish(client, (&nix, &packages::open()?), spec, &report).await
 }
 
 /// Waits until the rollout completes or the user presses Ctrl-C.
@@ -256,11 +257,9 @@ pub(crate) async fn follow(
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
-    let mut statuses = StatusFollower::new(client);
-    let mut revision = *revision;
+    let mut watch = RolloutWatch::new(client, scope, *revision);
     let next = async |patience| {
-        let Some(mut status) = statuses.next(patience).await? else { return Ok(None) };
-        let progress = scope.progress(client, &mut status, &mut revision).await;
+        let Some((status, progress)) = watch.next(patience).await? else { return Ok(None) };
         let table =
             if matches!(progress, Progress::Waiting(_)) { String::new() } else { render::services(&status.services) };
         Ok(Some(ProgressView { progress, table }))
@@ -305,6 +304,7 @@ pub(crate) async fn follow_progress(
                 CommandError::cause,
             ));
         }
+        // A rollout also progresses by time alone, such as when a replica has been healthy for long enough.
         let Some(ProgressView { progress, table }) = next(left.min(Duration::from_secs(1))).await? else { continue };
         match progress {
             Progress::Done { unplaceable } => {

@@ -1,3 +1,4 @@
+use icefield_build::apply::upload;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -13,7 +14,7 @@ use crate::args::build::BuildArgs;
 use crate::args::builders::BuildersArgs;
 use crate::args::desired_spec::{DesiredSpec, DesiredSpecArgs};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::commands::apply::{existing_failure, send_packages};
+use crate::commands::apply::{apply_options, existing_failure};
 use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};
@@ -94,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             }
             if let Some(path) = &arguments.out {
                 // The plan may be applied on another machine.
-                runtime.block_on(send_packages(&client, &request.spec, &arguments.build))?;
+                runtime.block_on(upload(&client, &request.spec, &apply_options(&client, &arguments.build)))?;
                 SavedPlan::new(request, report.clone()).write(path)?;
             }
             (report, schedule)

@@ -6,6 +6,6 @@ mod status_follower;
 mod websites;
 
 pub use progress::{FailedObject, Failure, Progress, Tally, Unfinished, progress, service_progress};
-pub use scope::{RolloutScope, selected_base};
+pub use scope::{RolloutScope, RolloutWatch, selected_base};
 pub use status_follower::StatusFollower;
 pub use websites::websites;

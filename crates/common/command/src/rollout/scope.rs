@@ -1,8 +1,11 @@
+use std::time::Duration;
+
 use icefield_api::{HistoryEntry, Status};
 use icefield_client::Client;
 use icefield_spec::{Revision, ServiceName, StackName};
 
-use super::{Progress, progress};
+use super::{Progress, StatusFollower, progress};
+use crate::CommandError;
 
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,7 +39,7 @@ impl RolloutScope<'_> {
 
     /// Restricts `status`, and returns the progress towards `revision`. An apply that only changed other stacks does not supersede it, but
     /// advances `revision`.
-    pub async fn progress(&self, client: &Client, status: &mut Status, revision: &mut Revision) -> Progress {
+    async fn progress(&self, client: &Client, status: &mut Status, revision: &mut Revision) -> Progress {
         let is_shared = self.part.is_some() || !status.declared_by.is_empty();
         self.restrict(status);
         if let Some(newer) = status.revision.filter(|newer| newer != revision) {
@@ -51,5 +54,30 @@ impl RolloutScope<'_> {
             }
         }
         progress(status, revision, self.allow_unplaced)
+    }
+}
+
+/// Follows the rollout of an applied spec.
+pub struct RolloutWatch<'a> {
+    client: &'a Client,
+    statuses: StatusFollower<'a>,
+    scope: RolloutScope<'a>,
+    revision: Revision,
+}
+
+impl<'a> RolloutWatch<'a> {
+    /// Creates a watch of `scope` in the spec with this `revision`.
+    pub const fn new(client: &'a Client, scope: RolloutScope<'a>, revision: Revision) -> Self {
+        Self { client, statuses: StatusFollower::new(client), scope, revision }
+    }
+
+    /// Waits up to `limit` for a change. Returns the status within the scope and the progress; `None` if no server is reachable.
+    ///
+    /// # Errors
+    /// See [`StatusFollower::next`].
+    pub async fn next(&mut self, limit: Duration) -> Result<Option<(Status, Progress)>, CommandError> {
+        let Some(mut status) = self.statuses.next(limit).await? else { return Ok(None) };
+        let progress = self.scope.progress(self.client, &mut status, &mut self.revision).await;
+        Ok(Some((status, progress)))
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct NodeObservation {
     pub(crate) clock: Option<Arc<ClockReport>>,
     /// The clock drift relative to its server in ppm, if large enough to endanger leases.
     pub(crate) runaway_ppm: Option<i32>,
+    /// The reason why its agent cannot read its newest config.
+    pub(crate) unreadable_config: Option<Line>,
     /// True if its agent has shut down and stopped its replicas.
     pub(crate) leaving: bool,
     /// True if its agent has exited to hand its replicas over to a new agent.
@@ -135,6 +137,7 @@ impl NodeObservation {
             log_sinks: heartbeat.log_sinks,
             clock: heartbeat.clock.map(Arc::new),
             runaway_ppm: heartbeat.runaway_ppm,
+            unreadable_config: heartbeat.unreadable_config,
             leaving: heartbeat.leaving,
             handing_over: heartbeat.returning,
             endpoints: heartbeat.endpoints,
@@ -204,6 +207,7 @@ impl NodeObservation {
         self.generation == other.generation
             && self.handing_over == other.handing_over
             && self.problems == other.problems
+            && self.unreadable_config == other.unreadable_config
             && self.system == other.system
             && self.log_sinks == other.log_sinks
             && self.inventory == other.inventory

@@ -1,19 +1,18 @@
 //! Records the grades that agents report for their clocks.
 
+use super::controllers::Pass;
 use std::collections::BTreeMap;
 
-use icefield_spec::Timestamp;
-
-use crate::observe::Observations;
+use crate::Command;
 use crate::state::ClockGrade;
-use crate::{Command, State};
 
 /// The maximum number of nodes in one command.
 const BATCH_SIZE: usize = 1_000;
 
 /// Returns the command that records changed clock grades. Downgrades apply immediately. Upgrades are rate-limited, so that a flapping clock
 /// cannot cause replica churn.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let spec = state.spec.as_ref()?;
     let any_has_time = spec.bases.values().any(|base| base.time.is_some());
     let changes = seen.examined(state).filter_map(|(node, record, observed)| {

@@ -1,5 +1,6 @@
 //! The conditions of servers and nodes that need an operator's attention.
 
+use super::controllers::Pass;
 use icefield_api::{NodeCondition, NodeConditionKind};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
@@ -23,7 +24,10 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     }
     for (node, observed) in seen.examined_reports() {
         let runaway = observed.runaway_ppm.map(|ppm| NodeConditionKind::RunawayClock { ppm });
-        for kind in observed.disk.clone().map(NodeConditionKind::FullDisk).into_iter().chain(runaway) {
+        let unreadable =
+            observed.unreadable_config.clone().map(|reason| NodeConditionKind::UnreadableConfig { reason });
+        for kind in observed.disk.clone().map(NodeConditionKind::FullDisk).into_iter().chain(runaway).chain(unreadable)
+        {
             if state.nodes.get(node).is_some_and(|record| !record.removed) {
                 found.push((Identity::Node(node.clone()), now, kind));
             }
@@ -72,7 +76,8 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
 /// Returns the commands that record raised and cleared conditions, so that each emits exactly one event.
 ///
 /// Returns none without a quorum.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let servers = seen.servers();
     let voters = servers.values().filter(|server| server.is_voter);
     if voters.clone().filter(|server| server.can_write()).count() <= voters.count() / 2 {

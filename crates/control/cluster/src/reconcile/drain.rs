@@ -1,30 +1,21 @@
-use std::collections::BTreeSet;
+use super::controllers::Pass;
 
-use icefield_api::{DisruptionWait, PinReason, StateVersion};
+use icefield_api::{DisruptionWait, PinReason};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Name;
 
 use super::budget::{DisruptionBudget, by_service};
 use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::PendingMoves;
-use crate::observe::Observations;
+use super::safe_moves::MoveKind;
 use crate::{Command, State};
-
-/// Pending evictions, cached by state basis and set of suspect nodes.
-pub(super) type DrainMoves = PendingMoves<(StateVersion, BTreeSet<Name>)>;
 
 /// Returns the command that takes the next replicas off draining nodes, if any can leave now.
 ///
 /// The rules: a replica leaves only for a node that can take it. Replicas that cannot run elsewhere, because they have
 /// volumes or belong to a daemon, are stopped when nothing else is left on the node, because others may depend on them.
 /// Both wait for the disruption budget and the rollout of their service, unless the drain is forced.
-pub(super) fn due(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    leaving: &mut DrainMoves,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let draining = seen.examined(state).filter(|(node, record, _)| {
         record.draining && !record.lost && state.placed.on_node(node.as_str()).next().is_some()
     });
@@ -32,15 +23,16 @@ pub(super) fn due(
     if draining.is_empty() {
         return None;
     }
-    let stays = pinned_removals(state, DisruptionBudget::new(state, seen, planner.desired_replicas(), now), &draining);
+    let stays =
+        pinned_removals(state, DisruptionBudget::new(state, seen, pass.planner.desired_replicas(), now), &draining);
     if !stays.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes: stays });
     }
-    leaving.update((state.basis, seen.health().suspects.clone()), || {
+    let plan = |planner: &mut IncrementalPlanner| {
         let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
         planner.plan_without_nodes(state, &draining).into_iter().filter(is_move).collect()
-    });
-    leaving.step(state, seen, planner, usize::MAX, now)
+    };
+    pass.move_replicas(MoveKind::Drain, (), plan).ok()
 }
 
 /// Returns the reason why `replica` is pinned to its node; `None` if it can run elsewhere, or is a job attempt, which runs to completion.

@@ -1,13 +1,13 @@
 //! Early failover of the replicas of unreachable nodes.
 
+use super::controllers::Pass;
 use std::collections::BTreeMap;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Name;
 
 use super::Config;
-use super::incremental_planner::IncrementalPlanner;
 use crate::observe::{Observations, is_healthy};
 use crate::state::Evacuation;
 use crate::{Command, State};
@@ -16,12 +16,9 @@ use crate::{Command, State};
 pub(super) type FailedEvacuations = BTreeMap<Name, StateVersion>;
 
 /// Returns the command that reverts the evacuation of a node that has reconnected.
-pub(super) fn revert_evacuation(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn revert_evacuation(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let planner = &mut *pass.planner;
     let (node, evacuation) = returned(state, seen)?;
     let back = |(replica, place): (&_, &icefield_placement::Assignment)| {
         // The machine may have lost its power, and with it the process. Then the replacement stays.
@@ -53,13 +50,10 @@ fn returned<'a>(state: &'a State, seen: &Observations) -> Option<(&'a Name, &'a 
 /// their lease, and replicas that can run nowhere else stay.
 ///
 /// Flapping nodes are not evacuated. Nor is any node while many are unreachable, which suggests a network partition.
-pub(super) fn evacuate(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    failed: &mut FailedEvacuations,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn evacuate(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let planner = &mut *pass.planner;
+    let failed = &mut pass.memory.failed_evacuations;
     failed.retain(|_, basis| *basis == state.basis);
     let is_due = |node: &&Name| {
         !state.unreachable.contains_key(*node) && !failed.contains_key(*node) && seen.may_record(node, now)

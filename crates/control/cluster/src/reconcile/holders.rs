@@ -1,3 +1,4 @@
+use super::controllers::Pass;
 use icefield_placement::{Change, ChangeKind};
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Millis, Name, Timestamp};
@@ -11,7 +12,8 @@ use crate::{Command, State};
 /// This is certain once the node's agent reports it and has a generation without the singleton. It is also certain once all leases granted
 /// to the node have expired, because its supervisors have then fenced the singleton. Leases granted by earlier leaders have expired once
 /// this server has been the leader for the longest lease.
-pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, config, now, .. } = *pass;
     let inherited = config.inherited_lease(state, now);
     let mut commands = Vec::new();
     for (replica, node) in state.holders.iter() {
@@ -106,7 +108,7 @@ mod tests {
     }
 
     fn released(sample: &Sample, seen: &Observations, now: Timestamp) -> Option<String> {
-        let command = due(&sample.state, seen, &Config::default(), now).pop()?;
+        let command = Pass::run_alone(due, &sample.state, seen, now).pop()?;
         let Command::Release { reason, .. } = command else { panic!("{command:?}") };
         Some(reason)
     }

@@ -125,6 +125,8 @@ pub(super) fn schedulability(state: &State, node: &Name, record: &NodeRecord) ->
         Schedulability::Cordoned
     } else if state.node_conditions.has_full_disk(node) {
         Schedulability::Full
+    } else if state.node_conditions.has_unreadable_config(node) {
+        Schedulability::Incompatible
     } else {
         Schedulability::Ready
     }

@@ -1,3 +1,4 @@
+use super::controllers::Pass;
 use icefield_api::{AttemptOutcome, JobRun, ReplicaState, RunCause};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Job, Millis, Schedule, ServiceName, Timestamp};
@@ -9,7 +10,8 @@ use crate::state::{JobRecord, JobStep};
 use crate::{Command, State};
 
 /// Returns the next step of each job that can continue.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let due = spec.jobs.iter().filter_map(|(name, job)| {
         let record = state.jobs.get(name)?;

@@ -1,3 +1,4 @@
+use super::controllers::Pass;
 use icefield_spec::{Name, Timestamp};
 
 use super::{Config, lease};
@@ -7,7 +8,8 @@ use crate::{Command, State};
 
 /// Returns a command for each node that is to be declared lost now, and for each lost node that is back; see
 /// [`super::health`].
-pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, config, now, .. } = *pass;
     let gone = &seen.health().declare_lost;
     let due = seen.examined(state).filter_map(|(node, record, _)| {
         let (lost, reason) = if record.lost {
@@ -54,7 +56,7 @@ mod tests {
     use crate::view;
 
     fn returns(sample: &Sample, seen: &Observations, now: Timestamp) -> bool {
-        let commands = due(&sample.state, seen, &Config::default(), now);
+        let commands = Pass::run_alone(due, &sample.state, seen, now);
         assert!(commands.iter().all(|command| matches!(command, Command::Lease { lost: false, .. })), "{commands:?}");
         !commands.is_empty()
     }

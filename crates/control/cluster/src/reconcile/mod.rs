@@ -1,8 +1,6 @@
 //! The decisions of the leader: the next commands, as a pure function of the state, the observations and the time.
 //!
-//! `reconciler` runs the other modules in a fixed order: CA rotation, lost and returned nodes, volumes, placement, then rollouts, jobs and
-//! bases, backups, and finally drains and rebalancing. It stops at the first stage that yields commands, so rollouts can rely on a converged
-//! placement.
+//! `controllers` lists the modules that decide, by priority. Those that move healthy replicas all do so through `safe_moves`.
 //!
 //! `health` detects unreachable nodes, and `conditions` the problems that need an operator. `incremental_planner` keeps the placement
 //! engine between decisions and feeds it only the changes.
@@ -16,6 +14,7 @@ mod changed_nodes;
 mod clocks;
 mod conditions;
 mod config;
+mod controllers;
 mod demands;
 mod dependencies;
 mod desired_replicas;
@@ -48,6 +47,7 @@ mod restarts;
 mod risks;
 mod rollouts;
 mod safe_moves;
+mod schedule;
 mod shared_volumes;
 mod sizes;
 mod spread;
@@ -67,8 +67,10 @@ pub use health::{heartbeat_interval, lease};
 pub use holders::grant_singleton_lease;
 pub use improve::{LayoutError, Search, SearchRejection, check, export_problem, propose, propose_layout};
 pub use offline::place_offline;
-pub use reconciler::{PlacementInputs, Reconciler, reconcile};
+pub use reconciler::{Reconciler, reconcile};
 pub use recovery::{Difference, differences};
+pub use schedule::PlacementInputs;
+pub use upgrade::{OlderMachines, check_upgrade};
 
 pub(crate) use backups::backup_waits_for;
 pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};

@@ -1,9 +1,10 @@
+use super::controllers::Pass;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use icefield_api::{CopyState, DisruptionWait, StoredVolume, VolumeOwner};
 use icefield_placement::{Exclusion, ReplicaId};
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Name;
 
 use super::budget::{DisruptionBudget, by_service};
 use super::desired_replicas::DesiredReplicas;
@@ -14,7 +15,8 @@ use crate::state::{MoveAbort, VolumeMove, VolumeStep};
 use crate::{Command, State};
 
 /// Returns the commands that advance moves of volumes as their copies catch up and complete, and abort those that cannot succeed.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     // The volumes of daemons never move.
     let wanted = DesiredReplicas::default();
     let mut budget = DisruptionBudget::new(state, seen, &wanted, now);

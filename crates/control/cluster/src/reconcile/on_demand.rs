@@ -7,6 +7,7 @@
 //! An idle service is first *delisted*: it keeps running without endpoints, so gateways hold new requests. It stops only once they have had
 //! time to report those that got through. Any demand lists it again.
 
+use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,9 +51,13 @@ struct CallGraph {
     always_awake: BTreeSet<ServiceName>,
 }
 
+/// Returns the command that wakes the needed services and stops the idle ones.
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    pass.memory.idle_timers.advance(pass.state, pass.seen, &pass.memory.backups, pass.now)
+}
+
 impl IdleTimers {
-    /// Returns the command that wakes the needed services and stops the idle ones.
-    pub(super) fn due(
+    fn advance(
         &mut self,
         state: &State,
         seen: &Observations,
@@ -348,7 +353,9 @@ mod tests {
 
         /// Applies the due command, and returns the replica counts of `web` and `api`.
         fn pass(&mut self, at: u64) -> [u32; 2] {
-            if let Some(command) = self.timers.due(&self.sample.state, &self.seen, &BackupAgenda::default(), time(at)) {
+            if let Some(command) =
+                self.timers.advance(&self.sample.state, &self.seen, &BackupAgenda::default(), time(at))
+            {
                 self.sample.done(command);
             }
             self.seen.set_delisted(self.timers.delisted(), time(at));

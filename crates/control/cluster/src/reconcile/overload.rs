@@ -1,36 +1,29 @@
 //! The moves of replicas with `cpu = auto()` away from nodes that are likely to run short of CPU.
 
-use std::collections::{BTreeMap, BTreeSet};
+use super::controllers::Pass;
+use std::collections::BTreeMap;
 
-use icefield_api::StateVersion;
 use icefield_autoscale::overload::{Load, LoadedNode, RebalanceMove, max_daily_moves, rebalance_moves};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
-use icefield_spec::{Cpu, Name, Service, ServiceName, Timestamp};
+use icefield_spec::{Cpu, Name, Service, ServiceName};
 
 use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::PendingMoves;
-use crate::observe::{ExpectedLoads, Observations};
+use super::safe_moves::MoveKind;
+use crate::observe::ExpectedLoads;
 use crate::{Command, State};
 
-/// Candidate moves, cached by state basis, suspect nodes, load timestamp and move count.
-pub(super) type OverloadMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
-
 /// Returns the command for the best move within the availability limits, unless the daily move budget is exhausted.
-pub(super) fn due(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    moves: &mut OverloadMoves,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let loads = Some(&seen.loads).filter(|loads| now < loads.until)?;
-    let from = (state.basis, seen.health().suspects.clone(), loads.until, loads.moves());
-    moves.update(from, || alternatives(state, loads, planner).unwrap_or_default());
-    moves.step(state, seen, planner, 1, now)
+    let plan = |planner: &mut IncrementalPlanner| alternatives(state, loads, planner).unwrap_or_default();
+    let command = pass.move_replicas(MoveKind::Overload, (loads.until, loads.moves()), plan).ok()?;
+    pass.findings.relief = moved_by(&command);
+    Some(command)
 }
 
 /// Returns the replica that a command of [`due`] moves, and its new node.
-pub(super) fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
+fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
     let Command::Place { changes, .. } = command else { return None };
     let Change { replica, kind: ChangeKind::Move { to, .. }, .. } = changes.first()? else { return None };
     Some((replica.clone(), to.node.clone()))

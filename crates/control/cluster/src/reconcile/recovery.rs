@@ -1,10 +1,11 @@
 //! Compares a restored state with what the nodes run, and ends the recovery when nothing differs.
 
+use super::controllers::Pass;
 use std::fmt;
 
 use icefield_api::ReplicaState;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Name, Timestamp};
+use icefield_spec::Name;
 
 use crate::observe::Observations;
 use crate::state::VolumeStep;
@@ -23,8 +24,12 @@ pub enum Difference {
     OtherRevision(ReplicaId, Name),
 }
 
-/// Returns the command that ends the recovery, if nothing differs. The state must have all that nodes have reported.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+/// Returns the command that ends the recovery, if nothing differs. It waits until the state has all that nodes have reported.
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    if !pass.memory.volumes.is_done(state, seen) {
+        return None;
+    }
     state.recovery?;
     if state.volume_problems().any(|problem| problem.is_conflict()) || !differences(state, seen).is_empty() {
         return None;

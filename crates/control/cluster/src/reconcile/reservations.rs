@@ -1,19 +1,21 @@
 //! Activates and releases capacity reservations.
 
+use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::Reservation;
 use icefield_placement::{Change, ChangeKind, ReplicaId, Unplaced};
 use icefield_spec::{Name, Size, Timestamp};
 
-use super::incremental_planner::IncrementalPlanner;
 use crate::state::placement::reservations::add;
 use crate::state::{RebalanceStep, ReleaseCause};
 use crate::{Command, State};
 
 /// Returns the command that releases expired reservations, or activates the planned ones once no rebalance is in progress. The state must
 /// have been solved.
-pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, now, .. } = *pass;
+    let planner = &mut *pass.planner;
     let reservations = &state.reservations;
     if reservations.held().any(|own| own.until <= now) {
         return Some(Command::Rebalance { at: now, step: RebalanceStep::Release { cause: ReleaseCause::Expired } });

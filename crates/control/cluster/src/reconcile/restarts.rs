@@ -1,20 +1,20 @@
 //! Restarts single replicas within the disruption budget: those that a user has named, and those whose files have changed.
 
+use super::controllers::Pass;
 use std::collections::BTreeSet;
 
 use icefield_placement::ReplicaId;
-use icefield_spec::Timestamp;
 
 use super::budget::DisruptionBudget;
-use super::desired_replicas::DesiredReplicas;
-use crate::observe::Observations;
-use crate::{Command, State};
+use crate::Command;
 
 /// The maximum number of restarts in one command.
 const MAX_RESTARTS: usize = 1_000;
 
 /// Returns the command that restarts the next replicas.
-pub(super) fn due(state: &State, seen: &Observations, wanted: &DesiredReplicas, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let wanted = pass.planner.desired_replicas();
     let mut budget = DisruptionBudget::new(state, seen, wanted, now);
     let requested = state
         .services

@@ -1,19 +1,17 @@
 //! Steers replicas away from nodes at risk of failure.
 
+use super::controllers::Pass;
 use icefield_api::RiskLevel;
 use icefield_placement::{Change, ChangeKind};
-use icefield_spec::{Millis, Name, Prefer, Timestamp};
+use icefield_spec::{Millis, Name, Prefer};
 
-use super::drain::DrainMoves;
 use super::incremental_planner::IncrementalPlanner;
-use crate::observe::Observations;
+use super::safe_moves::MoveKind;
+use crate::Command;
 use crate::state::{EventDetails, EventRecord, PlacementEvent};
-use crate::{Command, State};
 
 /// The label under which the placement engine knows the risk of a node.
 pub(super) const RISK_LABEL: &str = "risk-of-failing";
-/// The maximum number of replicas that leave in one step.
-const MAX_CONCURRENT_MOVES: usize = 4;
 /// The minimum interval between steps.
 const MOVE_INTERVAL: Millis = Millis::new(5_000);
 
@@ -29,13 +27,8 @@ pub(super) fn costs() -> [Prefer; 2] {
 /// Returns the command that takes the next replicas off nodes with a high risk, by the rules of a rollout.
 ///
 /// Replicas go only to nodes without a risk. Singletons stay, because a move interrupts them for certain.
-pub(super) fn due(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    moves: &mut DrainMoves,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, now, .. } = *pass;
     let has_replicas = |node: &Name| state.placed.on_node(node.as_str()).next().is_some();
     let is_left = |node: &&Name| state.avoided_risk_level(node) == Some(RiskLevel::High) && has_replicas(node);
     let nodes: Vec<&Name> = state.risks.keys().filter(is_left).collect();
@@ -51,7 +44,8 @@ pub(super) fn due(
         (state.avoided_risk_level(&to.node).is_none() && !state.is_singleton(&change.replica))
             .then_some(Change { reason, ..change })
     };
-    let from = (state.basis, seen.health().suspects.clone());
-    moves.update(from, || planner.plan_without_nodes(state, &nodes).into_iter().filter_map(with_reason).collect());
-    moves.step(state, seen, planner, MAX_CONCURRENT_MOVES, now)
+    let plan = |planner: &mut IncrementalPlanner| {
+        planner.plan_without_nodes(state, &nodes).into_iter().filter_map(with_reason).collect()
+    };
+    pass.move_replicas(MoveKind::Risk, (), plan).ok()
 }

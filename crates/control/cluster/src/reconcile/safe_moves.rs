@@ -1,8 +1,10 @@
+use super::controllers::Pass;
 use std::collections::BTreeMap;
 
 use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
-use icefield_spec::{ServiceName, Timestamp};
+use icefield_spec::{Revision, ServiceName, Timestamp};
+use serde::Serialize;
 
 use super::budget::DisruptionBudget;
 use super::desired_replicas::DesiredReplicas;
@@ -20,7 +22,7 @@ pub(super) struct SafeMoves {
     /// The number of replicas of each service that may be taken down.
     allowed: BTreeMap<ServiceName, usize>,
     /// True if other moves may become possible later.
-    pub(super) waits: bool,
+    waits: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -83,7 +85,7 @@ impl SafeMoves {
 
     /// Returns moves that lead to a placement without further changes. It tries all allowed moves at once, and then one
     /// by one.
-    pub(super) fn step(self, state: &State, planner: &mut IncrementalPlanner) -> Vec<Change> {
+    fn step(self, state: &State, planner: &mut IncrementalPlanner) -> Vec<Change> {
         let mut allowed = self.allowed.clone();
         let first = self.moves.iter().filter(|one| one.take(&mut allowed)).map(|one| one.change.clone());
         if let Some(changes) = planner.fitting(state, &first.collect::<Vec<_>>()) {
@@ -111,44 +113,84 @@ impl SafeMoves {
     }
 }
 
-/// Queued moves, cached by the key `K`, which must cover all of their inputs.
+/// The purposes for which running replicas move to other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum MoveKind {
+    Drain,
+    Resize,
+    Risk,
+    Rebalance,
+    Spread,
+    Overload,
+}
+
+impl MoveKind {
+    /// Returns the maximum number of moves in one command, besides the limits of their services.
+    const fn max_per_step(self) -> usize {
+        match self {
+            Self::Drain | Self::Resize | Self::Rebalance | Self::Spread => usize::MAX,
+            // The prediction may be wrong, so it must not cause a burst of restarts.
+            Self::Risk => 4,
+            // The candidates are alternatives, and each changes the loads that the others were chosen by.
+            Self::Overload => 1,
+        }
+    }
+}
+
+/// The planned moves of one kind.
 #[derive(Debug, Default)]
-pub(super) struct PendingMoves<K> {
-    from: Option<K>,
+pub(super) struct PendingMoves {
+    /// The hash of what they were planned from.
+    inputs: Option<Revision>,
     changes: Vec<Change>,
     /// The moves that were possible the last time, so that the same ones are not retried.
     tried: SafeMoves,
 }
 
-impl<K: PartialEq> PendingMoves<K> {
-    /// Recomputes the moves, unless they are cached for the key `from`.
-    pub(super) fn update(&mut self, from: K, decide: impl FnOnce() -> Vec<Change>) {
-        if self.from.as_ref() != Some(&from) {
-            self.from = Some(from);
-            self.changes = decide();
-        }
-    }
+/// The reason why no replica moves now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NoMove {
+    /// Moves wait for a disruption budget or a rollout, or nothing has changed since the last attempt.
+    Waiting,
+    /// No move waits, and none of them fits.
+    Impossible,
+}
 
-    /// Returns the command with at most `most` of the moves, if any can be made now.
-    pub(super) fn step(
+impl Pass<'_> {
+    /// Returns the command with the next moves of `kind`.
+    ///
+    /// The rules are those of a rollout, which takes precedence: a serving replica moves only within its service's `max_unavailable`, and
+    /// counts as serving again after it has been healthy for long enough. Every step leaves a converged placement.
+    ///
+    /// `plan` returns all desired moves. It is called again only when the state's basis, the suspect nodes or `inputs` have changed.
+    pub(super) fn move_replicas(
         &mut self,
-        state: &State,
-        seen: &Observations,
-        planner: &mut IncrementalPlanner,
-        most: usize,
-        now: Timestamp,
-    ) -> Option<Command> {
-        let possible = SafeMoves::new(state, seen, planner.desired_replicas(), &self.changes, now);
-        if self.tried == possible {
-            return None;
+        kind: MoveKind,
+        inputs: impl Serialize,
+        plan: impl FnOnce(&mut IncrementalPlanner) -> Vec<Change>,
+    ) -> Result<Command, NoMove> {
+        let Self { state, seen, now, .. } = *self;
+        let pending = self.memory.moves.entry(kind).or_default();
+        let inputs = Revision::of(&(state.basis, &seen.health().suspects, inputs));
+        if pending.inputs.replace(inputs) != Some(inputs) {
+            pending.changes = plan(self.planner);
         }
-        self.tried.clone_from(&possible);
-        let mut changes = possible.step(state, planner);
-        if changes.len() > most {
-            changes = planner.fitting(state, &changes[..most])?;
+        let possible = SafeMoves::new(state, seen, self.planner.desired_replicas(), &pending.changes, now);
+        if pending.tried == possible {
+            return Err(NoMove::Waiting);
         }
-        let changes = permitted_changes(state, changes);
-        (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
+        pending.tried.clone_from(&possible);
+        let none = if possible.waits { NoMove::Waiting } else { NoMove::Impossible };
+        let mut changes = possible.step(state, self.planner);
+        if changes.len() > kind.max_per_step() {
+            changes = self.planner.fitting(state, &changes[..kind.max_per_step()]).ok_or(none)?;
+        }
+        let mut changes = permitted_changes(state, changes);
+        if changes.is_empty() {
+            return Err(none);
+        }
+        seen.avoid_released_ports(state, &mut changes, now);
+        Ok(Command::Place { at: now, seen: state.version, changes })
     }
 }
 

@@ -1,26 +1,24 @@
 //! Resizes replicas to the desired size of their service.
 
+use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{ResizeReason, StateVersion};
+use icefield_api::ResizeReason;
 use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
-use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
+use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Unit};
 
 use super::budget::DisruptionBudget;
 use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::PendingMoves;
-use crate::observe::Observations;
+use super::safe_moves::MoveKind;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
-
-/// Moves to nodes with capacity, cached by state version, suspect nodes and the replicas that lack capacity.
-pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet<ReplicaId>)>;
 
 /// Returns the command that doubles the memory of services with an OOM-killed replica.
 ///
 /// A node's report is trusted only for the replicas placed on it, and only for their current limit.
-pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+pub(super) fn after_oom_kills(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
         let record = state.services.get(&replica.service)?;
         let unit = record.target_unit()?;
@@ -49,21 +47,16 @@ pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp
 /// A replica grows only into free capacity of its node and its quota; see also [`growth_capacity`]. Replicas that have to restart for it,
 /// or to move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
 /// `overload` decides about moves for it.
-pub(super) fn due(
-    state: &State,
-    seen: &Observations,
-    planner: &mut IncrementalPlanner,
-    moves: &mut SizeMoves,
-    now: Timestamp,
-) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     if !state.services.values().any(|record| record.sizes.as_ref().is_some_and(|sizes| !sizes.is_settled())) {
         return None;
     }
-    let wanted = planner.desired_replicas().clone();
+    let wanted = pass.planner.desired_replicas().clone();
     let mut round = GrantRound {
         state,
         budget: DisruptionBudget::new(state, seen, &wanted, now),
-        planner,
+        planner: pass.planner,
         nodes: BTreeMap::new(),
         quotas: BTreeMap::new(),
         short_of_memory: BTreeSet::new(),
@@ -83,10 +76,8 @@ pub(super) fn due(
     if short_of_memory.is_empty() {
         return None;
     }
-    moves.update((state.version, seen.health().suspects.clone(), short_of_memory.clone()), || {
-        planner.with_desired_memory(state, &short_of_memory)
-    });
-    moves.step(state, seen, planner, usize::MAX, now)
+    let plan = |planner: &mut IncrementalPlanner| planner.with_desired_memory(state, &short_of_memory);
+    pass.move_replicas(MoveKind::Resize, (state.version, &short_of_memory), plan).ok()
 }
 
 /// True if the cluster may take a replica of `service` with `unit` to another node for its size.

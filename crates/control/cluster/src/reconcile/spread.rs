@@ -10,10 +10,9 @@ use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind, Placement, ReplicaId};
 use icefield_spec::{Millis, Name, Service, ServiceName, Spec, Timestamp};
 
-use super::holders::permitted_changes;
+use super::controllers::Pass;
 use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::SafeMoves;
-use crate::observe::Observations;
+use super::safe_moves::MoveKind;
 use crate::state::EventDetails;
 use crate::state::declares_same_nodes;
 use crate::{Command, State};
@@ -32,37 +31,29 @@ pub(super) struct Spreads {
     crowding: BTreeMap<ServiceName, Option<Crowding>>,
 }
 
-impl Spreads {
-    /// Returns the command that moves replicas of the current batch of services to less crowded domains, if any can move now.
-    pub(super) fn due(
-        &mut self,
-        state: &State,
-        seen: &Observations,
-        planner: &mut IncrementalPlanner,
-        now: Timestamp,
-    ) -> Option<Command> {
-        let batch = seen.spread_rounds.batch();
-        if batch.is_empty() || state.rebalance.is_some() {
-            return None;
-        }
-        let spec = state.spec.as_ref()?;
-        self.invalidate(state, spec);
-        let better_place = |name: &ServiceName| {
-            let service = spec.services.get(name)?;
-            let crowding = self.crowding.entry(name.clone()).or_insert_with(|| Crowding::of(state, name, service));
-            crowding.as_ref()?.less_crowded_move(state, planner, now)
-        };
-        let wanted: Vec<Change> = batch.iter().filter_map(better_place).collect();
-        if wanted.is_empty() {
-            return None;
-        }
-        let changes = permitted_changes(
-            state,
-            SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner),
-        );
-        (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
+/// Returns the command that moves replicas of the current batch of services to less crowded domains, if any can move now.
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let batch = seen.spread_rounds.batch();
+    if batch.is_empty() || state.rebalance.is_some() {
+        return None;
     }
+    let spec = state.spec.as_ref()?;
+    let spreads = &mut pass.memory.spreads;
+    spreads.invalidate(state, spec);
+    let better_place = |name: &ServiceName| {
+        let service = spec.services.get(name)?;
+        let crowding = spreads.crowding.entry(name.clone()).or_insert_with(|| Crowding::of(state, name, service));
+        crowding.as_ref()?.less_crowded_move(state, pass.planner, now)
+    };
+    let wanted: Vec<Change> = batch.iter().filter_map(better_place).collect();
+    if wanted.is_empty() {
+        return None;
+    }
+    pass.move_replicas(MoveKind::Spread, &wanted, |_| wanted.clone()).ok()
+}
 
+impl Spreads {
     /// Drops the entries of services whose replicas, rules or nodes have changed.
     fn invalidate(&mut self, state: &State, spec: &Arc<Spec>) {
         if std::mem::replace(&mut self.basis, state.basis) == state.basis {

@@ -1,5 +1,6 @@
 //! Changes the members of stores: admits the replicas that have copied the data, and retires those beyond the declared count.
 
+use super::controllers::Pass;
 use icefield_api::OrphanReason;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Membership, Service, ServiceName, Timestamp};
@@ -10,7 +11,8 @@ use crate::state::VolumeStep;
 use crate::{Command, State};
 
 /// Returns the next change of any store's members.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let mut stores = state.spec.as_deref()?.services.iter().filter(|(_, service)| service.unit.store.is_some());
     let step = stores.find_map(|(name, service)| {
         let joined = joined(state, seen, name, now).map(|replica| VolumeStep::Admit { seen: state.version, replica });

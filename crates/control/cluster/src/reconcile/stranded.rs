@@ -1,4 +1,7 @@
-use icefield_api::{NodeConditionKind, ReplicaState};
+use super::controllers::Pass;
+use std::collections::BTreeSet;
+
+use icefield_api::ReplicaState;
 use icefield_pki::Identity;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Timestamp};
@@ -6,25 +9,23 @@ use icefield_spec::{Millis, Name, Timestamp};
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// The time that a replica has to start on a node with a full disk before it goes elsewhere.
+/// The time that a replica has to start on such a node before it goes elsewhere.
 const START_TIMEOUT: Millis = Millis::new(5_000);
 
-/// Evicts replicas that are not running from nodes with a full disk. They were placed before the disk was known to be full, or have exited
-/// since, and cannot start without space.
+/// Evicts replicas that are not running from nodes that cannot start any: their disk is full, or their agent cannot read its config.
+/// They were placed before that was known, or have exited since.
 ///
 /// Replicas that cannot run elsewhere stay: those with a volume on the node, and those of daemons. So do attempts of
 /// jobs, which would count as failed.
-pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-    let full = state
-        .node_conditions
-        .all()
-        .iter()
-        .filter(|node_condition| matches!(node_condition.kind, NodeConditionKind::FullDisk(_)));
-    let full = full.filter_map(|node_condition| match &node_condition.machine {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let blocking = state.node_conditions.all().iter().filter(|node_condition| node_condition.kind.blocks_starts());
+    let nodes = blocking.filter_map(|node_condition| match &node_condition.machine {
         Identity::Node(node) => Some(node),
         Identity::Server(_) => None,
     });
-    let changes: Vec<Change> = full.flat_map(|node| stranded(state, seen, node, now)).collect();
+    let nodes: BTreeSet<&Name> = nodes.collect();
+    let changes: Vec<Change> = nodes.into_iter().flat_map(|node| stranded(state, seen, node, now)).collect();
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 
@@ -38,10 +39,11 @@ fn stranded<'a>(
     let is_heard = seen.node(node.as_str()).is_some() && !seen.health().is_suspect(node.as_str());
     let replicas = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).filter(move |_| is_heard);
     let replicas = replicas.filter(move |replica| can_leave(state, replica) && waits(state, seen, node, replica, now));
+    let cause = if state.node_conditions.has_full_disk(node) { "disk is full" } else { "agent cannot read its config" };
     replicas.map(move |replica| Change {
         replica: replica.clone(),
         kind: ChangeKind::Remove { from: node.clone() },
-        reason: format!("cannot start on {node}, whose disk is full"),
+        reason: format!("cannot start on {node}, whose {cause}"),
     })
 }
 

@@ -1,11 +1,12 @@
+use super::controllers::Pass;
 use icefield_api::RotationPhase;
-use icefield_spec::Timestamp;
 
+use crate::Command;
 use crate::state::TrustStep;
-use crate::{Command, State};
 
 /// Returns the command that completes the current phase of a CA rotation, once no machine is pending.
-pub(super) fn due(state: &State, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, now, .. } = *pass;
     let phase: RotationPhase = state.trust.phase?;
     if !state.trust.waits_for().is_empty() || state.trust.spread_until.is_some_and(|until| now < until) {
         return None;

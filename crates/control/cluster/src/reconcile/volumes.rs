@@ -1,5 +1,6 @@
 //! Compares the nodes' reports of their disks with the records of volumes.
 
+use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, StateVersion, StoredVolume, VolumeFault, VolumeInventory, VolumeOwner};
@@ -20,9 +21,13 @@ pub(super) struct VolumeSync {
     last_synced: Option<(StateVersion, u64)>,
 }
 
+/// Returns the command that records what nodes report, if anything differs.
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    pass.memory.volumes.compare(pass.state, pass.seen, pass.now)
+}
+
 impl VolumeSync {
-    /// Returns the command that records what nodes report, if anything differs.
-    pub(super) fn due(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+    fn compare(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
         if self.is_done(state, seen) {
             return None;
         }

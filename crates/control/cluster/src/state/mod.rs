@@ -30,7 +30,7 @@ pub use bases::record::{BaseNode, BaseRecord, SwitchProgress};
 pub use bases::step::BaseStep;
 pub use commands::audit::Audit;
 pub use commands::author::Author;
-pub use commands::cluster_version::UnsupportedVersion;
+pub use commands::cluster_version::{UnsupportedVersion, required_version};
 pub use commands::command::{Applied, Command, RebalanceStep, RolloutStep};
 pub use commands::fingerprint::Fingerprint;
 pub use commands::idempotency::Requests;

@@ -134,6 +134,10 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
                 .hint("free some disk space on that machine")
         }
+        NodeConditionKind::UnreadableConfig { reason } => {
+            new(ConditionKind::ConfigRejected, Page, format!("cannot read its config and {effect}: {reason}"))
+                .hint("its agent is probably older than the servers: see `icefield node list`, and run `icefield cluster upgrade`")
+        }
         NodeConditionKind::RunawayClock { ppm } => {
             let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_clock_drift(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)

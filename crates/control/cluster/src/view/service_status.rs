@@ -100,6 +100,9 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         return ReplicaStatus { state: ReplicaState::Unknown, ..row };
     };
     let mut row = match seen.report(node.as_str(), replica) {
+        None if let Some(reason) = &observed.unreadable_config => {
+            pending(format!("node {node} cannot read its config: {reason}"))
+        }
         None => pending(format!("node {node} has not applied the replica's config yet")),
         Some(report) if report.restart != state.restart_of(replica) => ReplicaStatus {
             state: ReplicaState::Stopping,

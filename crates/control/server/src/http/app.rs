@@ -1,7 +1,8 @@
+use icefield_api::{ClusterVersion, ErrorCode, Stale, StateVersion};
+use icefield_cluster::reconcile::check_upgrade;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use icefield_api::{Stale, StateVersion};
 use icefield_cluster::access::{CredentialReads, RejectionThrottle};
 use icefield_cluster::state::{Author, Proposal, Rejection};
 use icefield_cluster::{Applied, Command, Rate, RateLimits, State};
@@ -124,6 +125,17 @@ impl App {
         }
     }
 
+    /// Checks that all servers and agents support the cluster version `required`. Returns true if the cluster is still at an older one.
+    pub(crate) async fn check_upgrade(&self, required: ClusterVersion) -> Result<bool, ApiError> {
+        let state = self.group.state().await;
+        if required <= state.cluster_version {
+            return Ok(false);
+        }
+        let checked = self.inspect(state, move |state, seen| Some(check_upgrade(state, seen?, required))).await?;
+        let checked = checked.ok_or_else(ApiError::not_leader)?;
+        checked.map(|()| true).map_err(|older| ApiError::new(ErrorCode::Conflict, older.to_string()))
+    }
+
     /// Replicates the command of a request, and returns its outcome.
     pub(crate) async fn propose_write(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
         let request = write.request(self.timestamp().await);
@@ -140,6 +152,11 @@ impl App {
             if let Some(subject) = command.subject() {
                 author.subject = subject;
             }
+        }
+        // The first use of a new feature ends the time in which an upgrade can be rolled back.
+        let to = command.required_version();
+        if self.check_upgrade(to).await? {
+            self.group.propose(Command::Upgrade { to }).await?;
         }
         match self.group.try_propose(Proposal { command, request: Some(request), author, clock_error: None }).await {
             Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.server_conditions().await)),

@@ -18,7 +18,7 @@ use icefield_spec::{Package, Spec, StorePath, Unit};
 pub use self::binds::upload as upload_binds;
 pub use self::closures::{closures_of, local_manifest, publish, publish_closure};
 pub use self::directory::within;
-pub use self::send::{SendError, send, send_from};
+pub use self::send::{SendError, send_from};
 use crate::BuildFailure;
 
 /// The retention period of an unused local package.

@@ -8,9 +8,7 @@ use icefield_api::FilePart;
 use icefield_cache::Packages;
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use icefield_spec::{Spec, StorePath};
-
-use super::open;
+use icefield_spec::StorePath;
 
 /// The timeout for replicating an uploaded package to a quorum of servers, for each GiB.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -35,16 +33,7 @@ impl From<SendError> for CommandError {
     }
 }
 
-/// Uploads the local packages of `spec` that the cluster lacks. `report` receives a progress line for each.
-pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
-    let paths = spec.packages();
-    if paths.is_empty() {
-        return Ok(());
-    }
-    send_from(&open().map_err(SendError::Other)?, client, paths, report).await
-}
-
-/// Like [`send`], for the `paths` that exist in `packages`.
+/// Uploads those of `paths` that exist in `packages` and that the cluster lacks. `report` receives a progress line for each.
 pub async fn send_from(
     packages: &Packages,
     client: &Client,

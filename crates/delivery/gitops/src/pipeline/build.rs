@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_api::operations::{GetBuildSecrets, GetCaller};
 use icefield_api::{BranchName, BuildSecretsRequest, FilePart, RegistryLoginRequest, SecretStatus};
-use icefield_build::packages::{publish, send_from};
+use icefield_build::packages::publish;
 use icefield_build::{BuildSecrets, ImagePins};
 use icefield_cache::Packages;
 use icefield_client::ClientError;
@@ -192,12 +192,6 @@ impl Pipeline<'_> {
     fn exposure(&self) -> Result<Exposure, CommandError> {
         let has_domain = self.session.wait(self.client.routes())?.domain.is_some();
         Ok(if has_domain { Exposure::Route } else { Exposure::NodePort })
-    }
-
-    /// Sends packages of the session to the cluster.
-    pub(super) fn send<'a>(&self, paths: impl IntoIterator<Item = &'a StorePath>) -> Result<(), CommandError> {
-        let packages = open_packages(&self.session.packages())?;
-        Ok(self.session.wait(send_from(&packages, self.client, paths, |_| {}))?)
     }
 
     fn run(

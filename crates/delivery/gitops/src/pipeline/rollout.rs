@@ -7,17 +7,18 @@ use icefield_api::{
     ApplyRequest, ChangedObject, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus,
     RouteStatus, Stack, StateVersion, Status,
 };
+use icefield_build::apply::{ApplyOptions, apply};
 use icefield_build::redact;
 use icefield_client::LogRequest;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
 use icefield_command::exit_code::FAILED;
 use icefield_command::format::shortened;
-use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, Unfinished, service_progress, websites};
+use icefield_command::rollout::{Progress, RolloutScope, RolloutWatch, Unfinished, service_progress, websites};
 use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Unit};
 
-use super::Pipeline;
 use super::urls::UrlReport;
+use super::{Pipeline, open_packages};
 
 /// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -65,13 +66,14 @@ impl Pipeline<'_> {
         before: Option<&Release>,
         waiting: WaitOptions,
     ) -> Result<StateVersion, CommandError> {
-        self.send(request.spec.packages())?;
-        if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
-            return Err(crate::PushError::Cancelled.into());
-        }
-        // From here on, finish even if the client disconnects, so that the branch matches what runs.
+        let options = ApplyOptions {
+            packages: Some(open_packages(&self.session.packages())?),
+            // After the apply, the rollout is finished even if the client disconnects, so that the branch matches what runs.
+            cancel: Some(&self.session.stop),
+            ..ApplyOptions::default()
+        };
         let request = ApplyRequest { allow_unplaced: false, ..request };
-        let applied = self.session.wait(self.client.apply(&request))?;
+        let applied = self.session.wait(apply(self.client, &request, &options))?;
         if waiting.no_wait {
             (self.notify)("applied; the rollout continues in the background");
             return Ok(applied.version);
@@ -108,7 +110,7 @@ impl Pipeline<'_> {
         &self,
         request: &ApplyRequest,
         plan: &PlanReport,
-        mut revision: Revision,
+        revision: Revision,
         waiting: WaitOptions,
     ) -> Result<Option<CommandError>, CommandError> {
         let changes =
@@ -116,13 +118,12 @@ impl Pipeline<'_> {
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
         let scope = RolloutScope { part: request.stack_name(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
-        let mut statuses = StatusFollower::new(self.client);
+        let mut watch = RolloutWatch::new(self.client, scope, revision);
         let mut last_progress = start;
         let mut told = BTreeSet::new();
         let mut shown = BTreeSet::new();
         while !changed.is_empty() {
-            let Some(mut status) = statuses.next(Duration::from_secs(1)).await? else { continue };
-            let progress = scope.progress(self.client, &mut status, &mut revision).await;
+            let Some((status, progress)) = watch.next(Duration::from_secs(1)).await? else { continue };
             let mut news = replica_lines(&status);
             if let Progress::Waiting(lines) = &progress
                 && last_progress.elapsed() >= PROGRESS_INTERVAL

@@ -33,7 +33,7 @@ pub struct UpgradeOptions {
 /// Upgrades the machines in [`waves`].
 ///
 /// # Errors
-/// A machine did not become healthy. The upgraded ones were rolled back as far as that is safe; the hints name the rest.
+/// A machine did not become healthy. The upgraded ones were rolled back; the hints name those for which that failed.
 pub fn run(
     client: &Client,
     runtime: &Runtime,
@@ -44,9 +44,7 @@ pub fn run(
 ) -> Result<(), CommandError> {
     let trial = Upgrader::new(client, runtime, program, options, reporter);
     let mut done: Vec<&Candidate> = Vec::new();
-    let mut attempted = 0;
     for wave in waves(outdated, options.parallel.into()) {
-        attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
         reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting"));
         let mut failures = Vec::new();
@@ -59,10 +57,7 @@ pub fn run(
         if !failures.is_empty() {
             let error =
                 failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
-            let has_old_server = can_roll_back_servers(outdated, attempted);
-            return Err(roll_back(&trial, &done, has_old_server, options.parallel.into())
-                .into_iter()
-                .fold(error, CommandError::hint));
+            return Err(roll_back(&trial, &done, options.parallel.into()).into_iter().fold(error, CommandError::hint));
         }
     }
     Ok(())
@@ -75,20 +70,12 @@ pub fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
     alone.chunks(1).chain(together.chunks(parallel)).collect()
 }
 
-/// Returns true if a server has not run the new version yet. Once all have, the old version may be unable to read their data.
-///
-/// `attempted` counts machines from the start of `outdated`, including failed ones, which have run the new version too.
-fn can_roll_back_servers(outdated: &[Candidate], attempted: usize) -> bool {
-    outdated[attempted..].iter().any(|machine| machine.server.is_some())
-}
-
 /// Rolls upgraded machines back in reverse order. Returns hints about those that keep the new version.
-fn roll_back(trial: &Upgrader<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
+fn roll_back(trial: &Upgrader<'_>, done: &[&Candidate], parallel: usize) -> Vec<String> {
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
     let mut hints = Vec::new();
-    let old_servers = if has_old_server { &servers[..] } else { &[] };
-    for wave in nodes.chunks(parallel).chain(old_servers.chunks(1)) {
+    for wave in nodes.chunks(parallel).chain(servers.chunks(1)) {
         for (machine, result) in wave.iter().zip(trial.roll_back(wave)) {
             hints.extend(
                 result
@@ -101,9 +88,6 @@ fn roll_back(trial: &Upgrader<'_>, done: &[&Candidate], has_old_server: bool, pa
             hints.push("the remaining servers keep the new version".into());
             break;
         }
-    }
-    if !servers.is_empty() && !has_old_server {
-        hints.push("the upgraded servers keep the new version, which is compatible with the old agents".into());
     }
     hints
 }
@@ -132,13 +116,5 @@ mod tests {
         assert_eq!(sizes(3, 6), [1, 1, 1, 4, 2]);
         assert_eq!(sizes(0, 6), [1, 4, 1]);
         assert!(sizes(0, 0).is_empty());
-    }
-
-    #[test]
-    fn servers_are_not_rolled_back_once_the_last_one_was_attempted() {
-        assert_eq!(
-            [1, 2, 3, 5].map(|attempted| can_roll_back_servers(&machines(3, 2), attempted)),
-            [true, true, false, false]
-        );
     }
 }

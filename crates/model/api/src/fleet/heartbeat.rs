@@ -141,6 +141,9 @@ pub struct Heartbeat {
     /// The clock's drift relative to its server's, in parts per million, if it endangers leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runaway_ppm: Option<i32>,
+    /// The reason why the agent cannot read its newest node config, such as a field of a later release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable_config: Option<Line>,
     /// True in the last heartbeat before the machine shuts down; its replicas have stopped or are about to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
@@ -207,6 +210,7 @@ impl Heartbeat {
             log_sinks: Vec::new(),
             clock: None,
             runaway_ppm: None,
+            unreadable_config: None,
             leaving: false,
             returning: false,
         }

@@ -37,6 +37,11 @@ pub enum NodeConditionKind {
         /// The drift in parts per million; positive if the clock runs fast.
         ppm: i32,
     },
+    /// The agent cannot read its newest node config, so the node is unschedulable.
+    UnreadableConfig {
+        /// The agent's error.
+        reason: Line,
+    },
 }
 
 /// A disk that is nearly full.
@@ -69,6 +74,11 @@ pub fn describe_clock_drift(ppm: i32) -> String {
 }
 
 impl NodeConditionKind {
+    /// Returns true if a node with this condition cannot start replicas.
+    pub const fn blocks_starts(&self) -> bool {
+        matches!(self, Self::FullDisk(_) | Self::UnreadableConfig { .. })
+    }
+
     /// Returns true if both are of the same kind, whatever the details.
     pub fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)

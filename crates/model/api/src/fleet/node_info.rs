@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::bounded;
-use crate::{Driver, Line};
+use crate::{ClusterVersion, Driver, Line};
 
 /// The software and the architecture of a node, as its agent reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +13,8 @@ pub struct NodeInfo {
     /// The agent's version of Icefield.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub version: Line,
+    /// The newest cluster version whose node configs the agent can read.
+    pub supports: ClusterVersion,
     /// The Nix system type that the agent runs on, such as `aarch64-linux`.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub system: Line,

@@ -1,7 +1,6 @@
 use std::io;
 
 use icefield_api::{BackupReport, BackupTaskState, NodeSecrets, UnitFailures, VolumeCopy};
-use icefield_client::TracedGeneration;
 use icefield_plan::ReplicaId;
 use icefield_spec::Health;
 
@@ -16,7 +15,7 @@ use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
 use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
-use crate::servers::AckedHeartbeat;
+use crate::servers::{AckedHeartbeat, Offered};
 use crate::volumes::Scan;
 use icefield_agent_core::{CheckKind, CheckResult};
 
@@ -31,7 +30,7 @@ pub(super) enum AgentEvent {
     /// A heartbeat response contains changes.
     HeartbeatAcked(AckedHeartbeat),
     /// A server has sent a different generation.
-    GenerationOffered(Box<TracedGeneration>),
+    GenerationOffered(Offered),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
     /// An API request has changed volumes, or the set of replicas that are stopped for a volume transfer.
@@ -98,7 +97,8 @@ impl AgentLoop {
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
             AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),
-            AgentEvent::GenerationOffered(offered) => {
+            AgentEvent::GenerationOffered(Err(reason)) => self.generation.record_unreadable(&reason),
+            AgentEvent::GenerationOffered(Ok(offered)) => {
                 let (generation, spans) = *offered;
                 self.collector.state().set_spans(spans);
                 self.on_generation_offered(generation, link);

@@ -63,6 +63,7 @@ impl AgentLoop {
             preparing: self.requirements.preparing.iter().chain(self.silent_starts()).cloned().collect(),
             endpoints: self.requirements.endpoints.revisions().clone(),
             problems,
+            unreadable_config: self.generation.unreadable().cloned(),
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.recent_oom_kills(self.now()),

@@ -10,6 +10,13 @@ pub(crate) struct GenerationRejection {
     pub(super) reason: RejectionReason,
 }
 
+impl GenerationRejection {
+    /// True if a newer release has derived the config. Fields that this one does not know are dropped, which changes the hash.
+    pub(crate) const fn is_unreadable(&self) -> bool {
+        matches!(self.reason, RejectionReason::UnknownSchema(_) | RejectionReason::WrongHash)
+    }
+}
+
 /// The reason why a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectionReason {

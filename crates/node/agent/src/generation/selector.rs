@@ -1,4 +1,5 @@
 use icefield_agent_core::Moment;
+use icefield_api::Line;
 use icefield_plan::{Generation, GenerationNumber, NodeConfig};
 use icefield_runtime::data::DataDir;
 use icefield_spec::{Name, StorePath};
@@ -19,6 +20,8 @@ pub(crate) struct GenerationSelector {
     crashed_on: Option<GenerationNumber>,
     /// A problem with a generation, which is reported to the servers.
     problem: Option<String>,
+    /// The reason why the last generation that a server has sent cannot be read.
+    unreadable: Option<Line>,
     timings: Timings,
 }
 
@@ -30,7 +33,15 @@ impl GenerationSelector {
             tracing::warn!("{problem}; fetching the generation from a server");
         }
         let (crash_guard, crashed_on) = CrashGuard::open(dirs.crash_guard());
-        Self { store, past: GenerationHistory::open(dirs.generations()), crash_guard, crashed_on, problem, timings }
+        Self {
+            store,
+            past: GenerationHistory::open(dirs.generations()),
+            crash_guard,
+            crashed_on,
+            problem,
+            unreadable: None,
+            timings,
+        }
     }
 
     /// Returns the generation to apply, if there is one.
@@ -79,7 +90,12 @@ impl GenerationSelector {
 
     /// Decides on a generation that a server offers. Returns true if it must be applied now.
     pub(crate) fn offer_generation(&mut self, offered: Generation) -> bool {
+        self.unreadable = None;
         let (accepted, problem) = match self.store.offer(offered) {
+            Ok(Offer::Rejected(rejection)) if rejection.is_unreadable() => {
+                self.record_unreadable(&rejection.to_string());
+                (false, None)
+            }
             Ok(Offer::Accepted) => (true, None),
             Ok(Offer::Known) => (false, None),
             Ok(Offer::Rejected(rejection)) => (false, Some(rejection.to_string())),
@@ -96,6 +112,19 @@ impl GenerationSelector {
         }
         self.problem = problem;
         accepted
+    }
+
+    /// Records that a server has sent a generation that this agent cannot read.
+    pub(crate) fn record_unreadable(&mut self, reason: &str) {
+        // serde goes on to list all fields that it knows.
+        let reason = reason.split_once(", expected one of").map_or(reason, |(start, _)| start);
+        self.unreadable = Some(reason.into());
+        tracing::error!(throttled = true, reason, "cannot read the node config; upgrade this agent");
+    }
+
+    /// Returns the reason of [`Self::record_unreadable`], until a readable generation arrives.
+    pub(crate) const fn unreadable(&self) -> Option<&Line> {
+        self.unreadable.as_ref()
     }
 
     /// Accepts the generation that the previous agent crashed on, because there is no newer one. Returns true if it must be applied

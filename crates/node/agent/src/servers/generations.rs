@@ -1,4 +1,4 @@
-use icefield_client::TracedGeneration;
+use icefield_client::{ClientError, TracedGeneration};
 use std::time::Duration;
 
 use icefield_plan::{Generation, GenerationNumber};
@@ -10,6 +10,9 @@ use tokio::time::{Instant, sleep};
 use super::{Servers, retry_delay};
 use crate::Timings;
 use crate::outbox::Outbox;
+
+/// A generation that a server has sent, or the reason why it cannot be parsed.
+pub(crate) type Offered = Result<Box<TracedGeneration>, String>;
 
 /// Long-polls the servers for the node's newest generation.
 pub(crate) struct GenerationWatcher {
@@ -28,7 +31,7 @@ impl GenerationWatcher {
     /// The number of such timeouts after which the agent fails over, because the server is lagging.
     const MAX_RETRIES: u32 = 5;
 
-    pub(crate) async fn run(mut self, events: Outbox<Box<TracedGeneration>>) {
+    pub(crate) async fn run(mut self, events: Outbox<Offered>) {
         let mut failures = 0;
         let mut repeated = 0;
         // The last generation received. The server omits its units from the next one.
@@ -62,7 +65,7 @@ impl GenerationWatcher {
                     };
                     // If the node config cannot be reconstructed from the cached units, the next request fetches it in full.
                     let Some(generation) = last.clone().map(|generation| (generation, spans)) else { continue };
-                    events.send(Box::new(generation));
+                    events.send(Ok(Box::new(generation)));
                     // The next request has this generation's number, once the agent has accepted it. If the agent refuses it, this
                     // pauses.
                     wait_at_most(self.timings.retry, self.own.changed()).await;
@@ -76,6 +79,9 @@ impl GenerationWatcher {
                     }
                 }
                 Err(error) => {
+                    if let ClientError::InvalidResponse { reason, .. } = &error {
+                        events.send(Err(reason.clone()));
+                    }
                     tracing::warn!(throttled = true, %error, "cannot fetch the generation; retrying");
                     self.delay(own, retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);

@@ -9,7 +9,7 @@ mod server_list;
 mod watcher;
 
 pub(crate) use connection::{Servers, retry_delay};
-pub(crate) use generations::GenerationWatcher;
+pub(crate) use generations::{GenerationWatcher, Offered};
 pub(crate) use heartbeat::{AckedHeartbeat, Heartbeats, Report};
 pub use security::Security;
 pub(crate) use server_list::refresh_server_list;

@@ -85,6 +85,7 @@ impl Report<'_> {
             Schedulability::Ready
             | Schedulability::Suspect
             | Schedulability::Full
+            | Schedulability::Incompatible
             | Schedulability::Cordoned
             | Schedulability::Draining => None,
         }

@@ -2,8 +2,8 @@ use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode
 use crate::Schedulability;
 use crate::engine::{NodeId, State, World};
 
-/// Hard rule: a node that is lost, draining, cordoned, suspect or under disk pressure is unschedulable. The last three keep their replicas.
-/// A draining node keeps each until it is evicted, and a lost node keeps only those with [`crate::Demand::survives_loss`].
+/// Hard rule: a node that is lost, draining, cordoned, suspect, incompatible or under disk pressure is unschedulable. The last four keep
+/// their replicas. A draining node keeps each until it is evicted, and a lost node keeps only those with [`crate::Demand::survives_loss`].
 pub(super) struct SchedulabilityRule {
     rejection: Schedulability,
     applies_to: AppliesTo,
@@ -11,8 +11,8 @@ pub(super) struct SchedulabilityRule {
 
 /// Creates one rule for each state in which a node rejects replicas. `survives_loss` is that of the [demand](crate::Demand).
 pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = SchedulabilityRule> {
-    use Schedulability::{Cordoned, Draining, Evicting, Full, Lost, Suspect};
-    let kinds = [Lost, Evicting, Draining, Cordoned, Full, Suspect];
+    use Schedulability::{Cordoned, Draining, Evicting, Full, Incompatible, Lost, Suspect};
+    let kinds = [Lost, Evicting, Draining, Cordoned, Incompatible, Full, Suspect];
     kinds.into_iter().map(move |rejection| {
         let keeps = rejection <= Draining || rejection == Lost && survives_loss;
         SchedulabilityRule { rejection, applies_to: if keeps { AppliesTo::Scheduling } else { AppliesTo::All } }
@@ -26,6 +26,7 @@ impl HardRule for SchedulabilityRule {
             Schedulability::Evicting | Schedulability::Draining => "draining",
             Schedulability::Cordoned => "cordoned",
             Schedulability::Full => "full disk",
+            Schedulability::Incompatible => "unreadable config",
             Schedulability::Suspect => "suspect",
             Schedulability::Ready => "ready",
         }
@@ -55,6 +56,7 @@ impl HardRule for SchedulabilityRule {
         let text = match self.rejection {
             Schedulability::Lost | Schedulability::Suspect => format!("bring {} back online", excluded.node_name()),
             Schedulability::Full => format!("free up space on the disk of {}", excluded.node_name()),
+            Schedulability::Incompatible => format!("upgrade the agent of {}", excluded.node_name()),
             _ => format!("uncordon {}", excluded.node_name()),
         };
         Remedy::new(text, NewNodeValue::Excessive)

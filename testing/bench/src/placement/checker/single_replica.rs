@@ -18,6 +18,7 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
             Schedulability::Ready => None,
             Schedulability::Suspect => case.cold.then_some("the node is suspect"),
             Schedulability::Full => case.cold.then_some("the node has a full disk"),
+            Schedulability::Incompatible => case.cold.then_some("the node cannot read its config"),
             Schedulability::Cordoned => case.cold.then_some("the node is cordoned"),
             Schedulability::Draining => case.cold.then_some("the node is draining"),
             Schedulability::Evicting => Some("the node is draining"),

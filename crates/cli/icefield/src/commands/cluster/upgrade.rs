@@ -20,9 +20,8 @@ use crate::{connect, output};
 /// Performs a rolling upgrade of servers and agents over SSH
 ///
 /// Servers go first, one at a time and the leader last; then the other nodes, in batches. Replicas keep running. If a machine does not
-/// become healthy, it and all machines upgraded before it are rolled back, and the exit code is 3. Servers are not rolled back once all
-/// have run the new version, because the old one can no longer read their data. A machine that loses contact with this command rolls back
-/// automatically.
+/// become healthy, it and all machines upgraded before it are rolled back, and the exit code is 3. A machine that loses contact with
+/// this command rolls back automatically. For a day afterwards, --to can install the previous release again, unless a new feature was used.
 ///
 /// Applies to machines with /usr/local/bin/icefield: those set up by `icefield install`, or booted from a root file system image.
 #[derive(Debug, Args)]

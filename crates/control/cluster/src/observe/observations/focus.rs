@@ -39,6 +39,7 @@ fn is_unusual(record: &NodeRecord, observed: Option<&NodeObservation>) -> bool {
             || observed.handing_over
             || observed.disk.is_some()
             || observed.runaway_ppm.is_some()
+            || observed.unreadable_config.is_some()
             || !observed.killed.is_empty()
             || !observed.foreign_ports.is_empty()
             || observed.replicas.values().any(|report| report.needs_reload)

@@ -10,6 +10,7 @@ mod slots;
 mod targets;
 mod tasks;
 
+use crate::reconcile::controllers::Pass;
 use std::collections::BTreeSet;
 
 use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupSnapshot, BackupTaskState};
@@ -35,7 +36,9 @@ const MAX_RESULTS: usize = 4;
 const MAX_REFUSALS: usize = 100;
 
 /// Returns the command that finishes or else starts tasks and restores.
-pub(super) fn due(state: &State, seen: &Observations, agenda: &mut BackupAgenda, now: Timestamp) -> Option<Command> {
+pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let agenda = &mut pass.memory.backups;
     let finish = |(id, task): (&BackupTaskId, _)| Some(BackupUpdate::Finish(*id, result(state, seen, *id, task, now)?));
     let mut updates: Vec<BackupUpdate> = state.backups.node_tasks().filter_map(finish).take(MAX_RESULTS).collect();
     if updates.is_empty() {

@@ -1,15 +1,16 @@
+use crate::reconcile::controllers::Pass;
 use icefield_api::{RolloutPhase, SystemEntry, SystemState};
 use icefield_placement::ReplicaId;
-use icefield_spec::{Strategy, Timestamp, Wait};
+use icefield_spec::{Strategy, Wait};
 
 use super::base_views;
 use super::view::{BaseView, Member, NodeProgress};
-use crate::observe::Observations;
+use crate::Command;
 use crate::state::{BaseStep, SwitchProgress};
-use crate::{Command, State};
 
 /// Returns the new outcomes of nodes' systems, and the next step of each base that can continue.
-pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
+pub(in crate::reconcile) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, now, .. } = *pass;
     let mut commands = Vec::new();
     // Without a rollout, only nodes that join or return can need a step.
     if !seen.is_sweep() && state.bases.values().all(|record| !record.rollout.is_in_progress()) {

@@ -10,14 +10,13 @@ mod spread;
 mod view;
 mod waits;
 
+use crate::reconcile::controllers::Pass;
 use icefield_api::{RolloutAction, RolloutPhase};
-use icefield_spec::{ServiceName, Timestamp};
+use icefield_spec::ServiceName;
 
 use super::dependencies::UnmetDependency;
-use super::desired_replicas::DesiredReplicas;
-use crate::observe::Observations;
+use crate::Command;
 use crate::state::RolloutStep;
-use crate::{Command, State};
 use view::RolloutView;
 
 pub(crate) use waits::waits_for;
@@ -25,15 +24,11 @@ pub(crate) use waits::waits_for;
 /// The number of replicas after which a decision examines no more rollouts. Heartbeats are not processed during a decision.
 const BATCH_SIZE: usize = 20_000;
 
-/// Returns the next step of each rollout that can proceed. If they have too many replicas for one decision, they are visited round-robin:
-/// `next` is the cursor, and is updated for the next call.
-pub(super) fn due(
-    state: &State,
-    seen: &Observations,
-    wanted: &DesiredReplicas,
-    next: &mut Option<ServiceName>,
-    now: Timestamp,
-) -> Vec<Command> {
+/// Returns the next step of each rollout that can proceed. If they have too many replicas for one decision, they are visited round-robin.
+pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
+    let Pass { state, seen, now, .. } = *pass;
+    let wanted = pass.planner.desired_replicas();
+    let next = &mut pass.memory.next_rollout;
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let first = next.take();
     let mut examined = 0;

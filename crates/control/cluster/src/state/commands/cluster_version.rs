@@ -1,9 +1,11 @@
-//! Rolling upgrades: the one mechanism that lets servers of different releases share a log.
+//! Rolling upgrades: the one mechanism that lets servers and agents of different releases work together.
 //!
-//! Each server reports [`ClusterVersion::SUPPORTED`], and the leader raises [`State::cluster_version`] to the lowest of these.
-//! A command enters the log only once the cluster has reached its [`Command::required_version`].
+//! Each of them reports [`ClusterVersion::SUPPORTED`], and the leader raises [`State::cluster_version`] to the lowest of these.
+//! A command enters the log only once the cluster has reached its [`Command::required_version`], and node configs are derived as that
+//! version derives them. `tests/replay.rs` fails for a change that takes effect without a new version.
 
 use icefield_api::ClusterVersion;
+use icefield_spec::{Name, Spec};
 
 use crate::state::{Command, Effect, Rejection, State};
 
@@ -15,14 +17,20 @@ use crate::state::{Command, Effect, Rejection, State};
 )]
 pub struct UnsupportedVersion(ClusterVersion);
 
+/// Returns the lowest cluster version whose servers and agents understand all that `spec` uses.
+pub fn required_version(_spec: &Spec) -> ClusterVersion {
+    // Each field that is added after the first release gets a line here.
+    ClusterVersion::FIRST
+}
+
 impl Command {
     /// Returns the lowest cluster version whose servers all understand this command, including its payload.
-    pub const fn required_version(&self) -> ClusterVersion {
+    pub fn required_version(&self) -> ClusterVersion {
         // No wildcard, so that a new command does not compile until it has a version.
         match self {
-            Self::Apply { .. }
-            | Self::Declare { .. }
-            | Self::Repository { .. }
+            Self::Apply { spec, .. } => required_version(spec),
+            Self::Declare { spec, .. } => required_version(spec),
+            Self::Repository { .. }
             | Self::SetGitopsSource { .. }
             | Self::Round { .. }
             | Self::Evacuate { .. }
@@ -91,6 +99,9 @@ impl State {
             return Effect::Nothing;
         }
         self.cluster_version = to;
-        Effect::Noted
+        // The new version may derive any config differently.
+        let nodes: Vec<Name> = self.nodes.keys().cloned().collect();
+        self.refresh_node_configs(&nodes);
+        Effect::Basis
     }
 }

@@ -313,7 +313,7 @@ pub enum Command {
         /// The step to apply.
         step: crate::state::DisasterRecoveryStep,
     },
-    /// Raises the cluster version. The leader proposes it once every server supports that version.
+    /// Raises the cluster version. The leader proposes it once every server and agent supports that version.
     Upgrade {
         /// The new cluster version.
         to: ClusterVersion,

@@ -1,4 +1,4 @@
-use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
+use icefield_api::{FullDisk, Line, NodeCondition, NodeConditionKind, describe_clock_drift};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,10 @@ pub enum NodeConditionEvent {
     },
     /// The clock drift is back to normal.
     SteadyClock,
+    /// The agent cannot read its config, for this reason.
+    UnreadableConfig(Line),
+    /// The agent can read its config again.
+    ReadableConfig,
 }
 
 impl NodeConditionEvent {
@@ -47,6 +51,7 @@ impl NodeConditionEvent {
             NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
             NodeConditionKind::CertificateExpiring { expires: ends } => Self::CertificateExpiring { left: *ends - at },
             NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
+            NodeConditionKind::UnreadableConfig { reason } => Self::UnreadableConfig(reason.clone()),
         }
     }
 
@@ -57,6 +62,7 @@ impl NodeConditionEvent {
             NodeConditionKind::FullDisk(_) => Self::FreeDisk,
             NodeConditionKind::CertificateExpiring { .. } => Self::Renewed,
             NodeConditionKind::RunawayClock { .. } => Self::SteadyClock,
+            NodeConditionKind::UnreadableConfig { .. } => Self::ReadableConfig,
         }
     }
 
@@ -79,6 +85,8 @@ impl NodeConditionEvent {
             Self::Renewed => "certificate renewed".into(),
             Self::RunawayClock { ppm } => format!("clock {}; leases tolerate 2% drift", describe_clock_drift(*ppm)),
             Self::SteadyClock => "clock drift is back within tolerance".into(),
+            Self::UnreadableConfig(reason) => format!("cannot read its config, and gets no new replicas: {reason}"),
+            Self::ReadableConfig => "can read its config again".into(),
         }
     }
 }

@@ -45,6 +45,13 @@ impl NodeConditions {
         self.of(machine).find(|node_condition| node_condition.kind.is_same_kind(kind))
     }
 
+    /// Returns true if the node's agent cannot read its config, so that it takes no new replicas.
+    pub fn has_unreadable_config(&self, node: &Name) -> bool {
+        let machine = Identity::Node(node.clone());
+        self.of(&machine)
+            .any(|node_condition| matches!(node_condition.kind, NodeConditionKind::UnreadableConfig { .. }))
+    }
+
     /// Returns true if the disk of the node is nearly full, so that it takes no new replicas.
     pub fn has_full_disk(&self, node: &Name) -> bool {
         let machine = Identity::Node(node.clone());
@@ -86,7 +93,7 @@ impl State {
             self.log(at, EventDetails::Condition { machine: node_condition.machine.clone(), event });
         }
         match (&node_condition.machine, &node_condition.kind) {
-            (Identity::Node(_), NodeConditionKind::FullDisk(_)) => Effect::Basis,
+            (Identity::Node(_), kind) if kind.blocks_starts() => Effect::Basis,
             _ => Effect::Noted,
         }
     }

@@ -90,7 +90,7 @@ pub enum Rejection {
     Git(#[from] GitRejection),
     /// Not all servers support the command yet.
     #[error(
-        "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all servers \
+        "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all machines \
          (`icefield cluster upgrade`), and check that all are reachable (`icefield cluster member list`)"
     )]
     NeedsUpgrade {

@@ -1,5 +1,6 @@
 //! The handlers of the API's operations, by resource. `router` lists them.
 
+mod admission;
 pub(crate) mod autoscale;
 pub(crate) mod backup_repositories;
 pub(crate) mod bases;

@@ -8,13 +8,14 @@ use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
 };
-use icefield_cluster::access::{Scope, check_admission, check_request_size};
-use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
+use icefield_cluster::access::Scope;
+use icefield_cluster::state::{ExpectedState, Outdated, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Timestamp};
+use icefield_spec::{Name, Problems, Revision, Spec, StackName, Timestamp};
 
+use super::admission::{Admitted, admit};
 use super::packages::{check_ownership, check_stored, missing_upload_errors};
-use super::secrets::{check_telemetry, generate, resolved};
+use super::secrets::generate;
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
 use crate::blocking::may_block;
 use crate::error::{ApiError, outcome_to_result, outdated};
@@ -68,16 +69,10 @@ pub(crate) async fn plan(
     body: JsonBody<ApplyRequest>,
 ) -> Result<Json<PlanReport>, ApiError> {
     let mut request = body.parse().await?;
-    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
-    prepare(&app, &mut request)?;
+    prepare(&app, &mut request, &sender).await?;
     let state = app.state().await?;
-    let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
-    let spec = merged_spec(&state, &request, Some(&sender.author))?;
-    check_author(&state, &spec, &request, &sender)?;
-    check_priorities(&state, &spec)?;
-    check_data(&state, &spec, &request)?;
-    check_routes(&state, &spec, &request)?;
-    let (spec, mut report) = report(&state, spec, &namespaces, request.stack_name())?;
+    let Admitted { spec, mut report, .. } =
+        admit(&app, &state, &request, (&sender, Some(&sender.author)), false).await?;
     let own = spec
         .services
         .iter()
@@ -110,10 +105,9 @@ pub(super) async fn apply_request(
     const MAX_ATTEMPTS: usize = 10;
     let started = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
-    check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
-    prepare(&app, &mut request)?;
+    prepare(&app, &mut request, &sender).await?;
     let state = app.state().await?;
-    check_telemetry(&state, &request.spec)?;
+    // A plan comes before the upload, so only these two checks are not part of it.
     check_ownership(&app, &state, &sender, &request.spec)?;
     check_stored(&app, &request.spec).await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
@@ -128,22 +122,16 @@ pub(super) async fn apply_request(
         turn += 1;
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
-        let declared = merged_spec(&state, &request, write.author().as_ref())?;
-        if app.previous_outcome(&write, &state).is_none() {
-            check_author(&state, &declared, &request, &sender)?;
-        }
-        let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
-        let (spec, mut plan) = report(&state, declared, &namespaces, request.stack_name())?;
+        let first = app.previous_outcome(&write, &state);
+        let Admitted { spec, report: mut plan, declared_replicas } =
+            admit(&app, &state, &request, (&sender, write.author().as_ref()), first.is_some()).await?;
         let revision = spec.revision();
         let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
-        let applied = match app.previous_outcome(&write, &state) {
+        let applied = match first {
             Some(first) => first,
             None => {
                 if state.spec.as_deref() != Some(&*spec) {
-                    check_priorities(&state, &spec)?;
-                    check_data(&state, &spec, &request)?;
-                    check_routes(&state, &spec, &request)?;
                     check_plan(&state, sender.scope(&state), expect.as_ref(), &plan, app.clock.now())?;
                 }
                 if !plan.unplaced.is_empty() && !request.allow_unplaced {
@@ -169,7 +157,7 @@ pub(super) async fn apply_request(
                     (None, None) => {
                         // The Raft log gets the file's replica counts, not manual overrides.
                         let mut spec = spec.into_spec();
-                        set_replica_counts(&mut spec, &numbers);
+                        set_replica_counts(&mut spec, &declared_replicas);
                         let spec = Box::new(spec.into_stack(None));
                         app.propose_write(&write, Command::Apply { at, spec, expect }).await?
                     }
@@ -206,42 +194,6 @@ fn set_replica_counts(spec: &mut Spec, numbers: &[u32]) {
     for (service, number) in spec.services.values_mut().zip(numbers) {
         service.replicas = *number;
     }
-}
-
-/// Rejects a tenant's change to other tenants' objects in the fleet's spec. It runs first, because plans and other errors would leak those
-/// objects.
-fn check_author(
-    state: &icefield_cluster::State,
-    spec: &Spec,
-    request: &ApplyRequest,
-    sender: &Sender,
-) -> Result<(), ApiError> {
-    if request.stack.is_none() {
-        state.check_fleet_change(spec, &sender.author).map_err(Rejection::from)?;
-    }
-    Ok(())
-}
-
-/// Rejects priorities above the maximum of their namespaces, unless they are applied already.
-fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), ApiError> {
-    invalid(&spec.excessive_priorities(state.spec.as_deref()))
-}
-
-/// Rejects a spec under which a replica would start without its data, or whose backups have nowhere to go.
-fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
-    let is_rollback = request.stack.as_ref().is_some_and(|stack| stack.withdraws);
-    if !is_rollback {
-        invalid(&spec.backups_without_target(state.spec.as_deref()))?;
-    }
-    state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
-}
-
-/// Rejects routes that the shared gateway would not serve. A rollback goes ahead without them.
-fn check_routes(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
-    if request.stack.as_ref().is_some_and(|stack| stack.withdraws) {
-        return Ok(());
-    }
-    invalid(&spec.newly_rejected_routes(state.spec.as_deref(), request.stack_name()))
 }
 
 /// Returns the spec that must still be current when the command is applied, if the checks above depend on it.
@@ -299,26 +251,6 @@ pub(crate) fn invalid(problems: &Problems) -> Result<(), ApiError> {
         count => format!("the spec has {count} errors"),
     };
     Err(ErrorBody { code: ErrorCode::InvalidSpec, message, details: problems.lines() }.into())
-}
-
-/// Returns the changes that a spec would make, and the spec with everything that the cluster fills in.
-fn report(
-    state: &icefield_cluster::State,
-    spec: Spec,
-    namespaces: &BTreeSet<Name>,
-    part: Option<&StackName>,
-) -> Result<(ResolvedSpec, PlanReport), ApiError> {
-    state.check_cluster(&spec).map_err(Rejection::from)?;
-    let mut scaled = state.scales.planned(&spec);
-    scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
-    let spec = resolved(state, spec, namespaces, part)?;
-    // Before the placement, which is expensive for a spec far beyond its limits.
-    check_admission(state, &spec, namespaces)?;
-    let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
-    if part.is_some() || !spec.declared_by.is_empty() {
-        view::restrict_report(&mut report, state, &spec, part);
-    }
-    Ok((spec, report))
 }
 
 /// Returns the error that lists the replicas that would fit on no node, with the reasons.

@@ -1,5 +1,6 @@
 //! The stacks of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
 
+use icefield_cluster::access::check_request_size;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -61,7 +62,8 @@ pub(crate) async fn releases(
 
 /// Reduces the request's spec to its own stack, qualifies its names, and runs the stateless validation. Blocks on the template worker, so
 /// the caller must hold no lock.
-pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiError> {
+pub(crate) async fn prepare(app: &App, request: &mut ApplyRequest, sender: &Sender) -> Result<(), ApiError> {
+    check_request_size(&*app.group.state().await, request, &sender.author.namespaces)?;
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
     spec.qualify_names().map_err(|same| ApiError::new(ErrorCode::InvalidSpec, same.to_string()))?;
