@@ -163,7 +163,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         assert!(
             status == expected
                 || operation.access == icefield_api::Access::Server
-                || ["node-", "detect-nat", "base-", "package", "closure", "replica-", "forecast"]
+                || ["node-", "detect-nat", "base-", "package", "closure", "nix-", "replica-", "forecast"]
                     .iter()
                     .any(|of| operation.id.starts_with(of)),
             "{path}: {status} {body}"

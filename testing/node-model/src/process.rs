@@ -97,14 +97,14 @@ impl Process {
     /// Lets it run until `now`.
     pub(crate) fn pass(&mut self, durations: Durations, now: u64) {
         let age = now.saturating_sub(self.started);
-        if self.fence.is_some_and(|fence| fence <= now) {
-            self.end(None, now);
-        } else if self.is_job {
+        let killed_at = self.fence.unwrap_or(u64::MAX);
+        // A job that has ended before its lease keeps its result.
+        if self.is_job && !self.is("long") && self.started + durations.job <= now.min(killed_at) {
             let fails = self.is("crash") || self.is("fails") || self.is("third") && self.index < 2;
-            if age >= durations.job && !self.is("long") {
-                self.end(Some(i32::from(fails)), now);
-            }
-        } else if self.crashes() && age >= durations.warm_up * 2 / 3 {
+            self.end(Some(i32::from(fails)), now);
+        } else if killed_at <= now {
+            self.end(None, now);
+        } else if !self.is_job && self.crashes() && age >= durations.warm_up * 2 / 3 {
             self.crash(now);
         }
     }

@@ -77,12 +77,70 @@ fn no_two_types_of_a_crate_have_one_name() {
     assert!(twice.is_empty(), "give these types different names:\n{}", twice.join("\n"));
 }
 
+fn cargo(arguments: &str) -> String {
+    let mut cargo = Command::new(env!("CARGO"));
+    let output = cargo.args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn metadata() -> Value {
+    serde_json::from_str(&cargo("metadata --format-version=1 --no-deps --offline")).unwrap()
+}
+
+#[test]
+fn subsystems_depend_only_on_lower_layers() {
+    /// The directories in `crates/`, from the bottom. ARCHITECTURE.md draws them.
+    const LAYERS: [&[&str]; 8] = [
+        &["os"],
+        &["model"],
+        &["scheduler", "common"],
+        &["network"],
+        &["delivery"],
+        &["control", "node"],
+        &["machines"],
+        &["cli"],
+    ];
+    let metadata = metadata();
+    let crates = Path::new(metadata["workspace_root"].as_str().unwrap()).join("crates");
+    let subsystem =
+        |path: &Value| Some(Path::new(path.as_str()?).strip_prefix(&crates).ok()?.iter().next()?.to_str()?.to_owned());
+    let layer = |name: &str| LAYERS.iter().position(|layer| layer.contains(&name)).expect("a subsystem has a layer");
+    let mut checked = 0;
+    for package in metadata["packages"].as_array().unwrap() {
+        let Some(own) = subsystem(&package["manifest_path"]) else { continue };
+        // Tests may use anything.
+        for dependency in
+            package["dependencies"].as_array().unwrap().iter().filter(|dependency| dependency["kind"] != "dev")
+        {
+            let Some(other) = subsystem(&dependency["path"]).filter(|other| *other != own) else { continue };
+            assert!(
+                layer(&other) < layer(&own),
+                "{} in {own}/ depends on {} in {other}/",
+                package["name"],
+                dependency["name"]
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 50, "there are only {checked} dependencies");
+}
+
+#[test]
+fn addons_build_neither_the_server_nor_the_agent() {
+    let daemons = |package: &str| {
+        let tree = cargo(&format!("tree --locked --edges=normal --prefix=none --package={package}"));
+        ["server", "agent"].map(|daemon| tree.contains(&format!("\nicefield-{daemon} v")))
+    };
+    assert_eq!(daemons("icefield"), [true; 2]);
+    for addon in ["icefield-kubernetes", "icefield-nomad", "icefield-quantum"] {
+        assert_eq!(daemons(addon), [false; 2], "{addon}");
+    }
+}
+
 #[test]
 fn no_core_crate_depends_on_an_addon() {
-    let arguments = ["metadata", "--format-version=1", "--no-deps", "--offline"];
-    let output = Command::new(env!("CARGO")).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let metadata = metadata();
     let root = Path::new(metadata["workspace_root"].as_str().unwrap());
     let is_in =
         |directory, path: &Value| path.as_str().is_some_and(|path| Path::new(path).starts_with(root.join(directory)));

@@ -16,6 +16,8 @@ use crate::{PlannedBackups, PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, V
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
 
 /// The desired state of one node. Equal configs have equal JSON and therefore equal hashes.
+// An agent must not run half of a config, so it rejects unknown fields. Empty fields are left out, so a new field changes no hash, and
+// troubles no older agent, until something uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
@@ -37,6 +39,7 @@ pub struct NodeConfig {
     pub nixos: Option<PlannedSystem>,
     /// The units of the service revisions that run on this node, by revision.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    // Replicas refer to them, so that a hundred replicas need one copy, and a server can omit those that the agent has.
     pub units: BTreeMap<Revision, PlannedUnit>,
     /// The replicas that run on this node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -151,6 +154,7 @@ pub struct PlannedReplica {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_versions: SecretVersions,
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
+    // A counter, unlike a flag, needs no acknowledgement, and still works for an agent that has missed generations.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
     /// True if its container runs without its program and its checks, for one-off commands. It is never healthy then.
@@ -205,6 +209,7 @@ impl NodeConfig {
 
     /// Replaces the replicas with volumes by those of `previous`, the config that the node has followed so far.
     pub fn keep_stateful_replicas(&mut self, previous: Option<&Self>) {
+        // Restored servers may assign a volume's replica to a node that has only an old copy, or take it from the one with the newest.
         let offered: BTreeSet<ReplicaId> = self.stateful_replicas().map(|(id, _)| id.clone()).collect();
         self.replicas.retain(|id, _| !offered.contains(id));
         if let Some(previous) = previous {
@@ -213,6 +218,7 @@ impl NodeConfig {
                 self.units.entry(*revision).or_insert_with(|| unit.clone());
             }
         }
+        // A unit without replicas would still be downloaded and prepared.
         let used: BTreeSet<Revision> = self.replicas.values().map(|replica| replica.revision).collect();
         self.units.retain(|revision, _| used.contains(revision));
     }

@@ -13,6 +13,8 @@ use crate::{
 pub const SCHEMA_VERSION: u32 = 1;
 
 /// The complete desired state of a cluster.
+// Its revision is the hash of its JSON. So maps are sorted, and defaults are left out: a release that adds a field changes no revision, and
+// starts no rollout. Unknown fields are rejected, since a server that dropped one would report success for what it did not do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
@@ -104,11 +106,11 @@ impl Spec {
             .flat_map(|(user, namespace, names)| names.iter().map(move |name| (user, namespace.as_ref(), name)))
     }
 
-    /// The shortest lease that can be declared.
+    /// The shortest lease that can be declared. It leaves an agent time to try another server.
     pub const MIN_LEASE: Millis = Millis::new(2_000);
-    /// The longest lease that can be declared.
+    /// The longest lease that can be declared. A singleton on a failed node is down for at least that long.
     pub const MAX_LEASE: Millis = Millis::new(60_000);
-    /// The maximum number of nodes in a spec.
+    /// The maximum number of nodes in a spec. One line can declare a pool of any size, and servers need memory for each node.
     pub const MAX_NODES: u64 = 200_000;
     /// The maximum number of bases, pools, namespaces, services, jobs and log sinks together.
     pub const MAX_DECLARATIONS: usize = 200_000;
@@ -179,6 +181,7 @@ impl Spec {
             let address = node.address.as_deref();
             return Some(FleetNode { name: name.clone(), address, pool: None, machine: &node.machine });
         }
+        // A pool's nodes are not stored, so the name is parsed. The pool's own name may contain hyphens.
         let (pool_name, number) = name.rsplit_once('-')?;
         let (pool_name, pool) = self.pools.get_key_value(pool_name)?;
         let parsed: u32 = number.parse().ok()?;
@@ -217,6 +220,7 @@ impl Spec {
 
     /// Returns the revision of the whole spec: the hash of its canonical JSON, without the numbers of replicas that the cluster chooses.
     pub fn revision(&self) -> Revision {
+        // Otherwise each step of the autoscaler would look like an edit, and outdate the user's plan. Most specs can skip the copy.
         if !self.services.values().any(crate::Service::is_autoscaled) {
             return Revision::of(self);
         }

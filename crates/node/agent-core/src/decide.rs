@@ -65,6 +65,7 @@ impl<'a> NodeTarget<'a> {
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
 pub fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
+    // A new replica gets its record first, so that one loop handles those that come, stay and go.
     if let NodeTarget::Plan(node_config) = desired {
         for id in node_config.replicas.keys().filter(|id| node_config.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
@@ -87,6 +88,7 @@ pub fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (V
             (target, _) => target,
         };
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
+        // The unit is remembered, because a later config may lack it while its process still has to be checked and stopped.
         if let ReplicaTarget::Run(node_config, planned, _) = target
             && replica.has_revision(planned.revision)
         {
@@ -94,6 +96,7 @@ pub fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (V
         }
         if !matches!(action, Some(Action::Remove { .. })) {
             let unit = if let ReplicaTarget::Run(_, _, unit) = target { Some(unit) } else { None };
+            // A held container runs without its program, so it has no checks that could fall due.
             let checked = unit.filter(|_| !matches!(target, ReplicaTarget::Run(_, planned, _) if planned.held));
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
@@ -123,6 +126,7 @@ fn step(
     now: Moment,
 ) -> Option<Action> {
     let has_begun = replica.has_begun();
+    // True if the replica's last process is not the one that the target asks for.
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
@@ -133,6 +137,7 @@ fn step(
         ReplicaTarget::Run(node_config, desired, _) => {
             replica.incarnation.as_ref().is_none_or(|own| !own.matches_desired(node_config, desired))
         }
+        // An agent that has lost its config must not take that for an empty one.
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };
@@ -141,6 +146,7 @@ fn step(
     {
         replica.apply_restart_policy(unit);
     }
+    // The first arm that matches wins. A start or stop in progress ends before anything else begins, so a replica never has two processes.
     match (&mut replica.phase, target) {
         (Phase::Starting { retry_cancel_at }, _) => {
             // A cancelled start stays cancelled, whatever the node config says now. Only `Started` or `NotStarted` shows whether the
@@ -156,6 +162,7 @@ fn step(
             if *kill_at > now {
                 return None;
             }
+            // The kill is repeated until the exit is reported, in case it was lost with its shim.
             *kill_at = now + timings.kill_retry_interval;
             Some(Action::Kill { id: id.clone() })
         }
@@ -174,12 +181,14 @@ fn step(
         }
         (Phase::Up { checks, .. }, ReplicaTarget::Run(_, _, unit)) => {
             let due = checks.advance(unit, timings, now);
+            // The config may have returned to this process while it was draining.
             replica.cancel_drain();
             let (kind, health) = due?;
             let routed = unit.route_check.as_ref().filter(|routed| kind == CheckKind::Readiness && *routed != health);
             let routed = routed.and_then(|check| check.probe.port()).cloned();
             Some(Action::Probe { id: id.clone(), kind, health: health.clone(), routed })
         }
+        // If nobody has seen how the job ended, it counts as failed. Only the leader may start another attempt.
         (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, unit)) if unit.once && has_begun => {
             replica.fail_unknown_job(Incarnation::of(node_config, desired));
             None
@@ -189,6 +198,8 @@ fn step(
             None
         }
         (Phase::Down { due, .. }, ReplicaTarget::Run(node_config, desired, unit)) => {
+            // A changed replica skips the backoff, because the change may be the fix. A singleton needs a lease: without one, another
+            // node may run it already.
             if (!other && due.is_none_or(|due| due > now)) || (unit.is_singleton() && fence <= now) {
                 return None;
             }
@@ -196,6 +207,7 @@ fn step(
             replica.start(incarnation.clone(), unit);
             Some(Action::Start { id: id.clone(), incarnation })
         }
+        // Files are removed only after the exit, since the process may use them until then.
         (Phase::Down { .. }, ReplicaTarget::Gone) => Some(Action::Remove { id: id.clone() }),
         (Phase::Up { .. } | Phase::Down { .. }, _) => None,
     }

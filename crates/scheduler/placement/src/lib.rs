@@ -7,12 +7,12 @@
 //! # Hard rules
 //!
 //! A hard rule filters nodes. Most apply both when a replica is scheduled and while it runs; a running replica that violates such a rule is
-//! evicted.
+//! evicted. The others apply only on arrival, because a failure elsewhere or a lowered quota can break them, and should not stop more replicas.
 //!
 //! | rule | applies to | requirement |
 //! |---|---|---|
 //! | lost, draining | all | such a node has no replicas, except that a lost one keeps those with [`Demand::survives_loss`] |
-//! | cordoned, suspect, full disk | arriving | such a node takes no further replicas |
+//! | cordoned, suspect, full disk, unreadable config | arriving | such a node takes no further replicas |
 //! | taint | all | the service tolerates every taint of the node |
 //! | no server | all | the node is no server, if the namespace has `isolation = "vm"` |
 //! | driver, user | all | the node's agent has the driver, and allows the system user, that the service needs |
@@ -36,8 +36,10 @@
 //!
 //! # Order of placement
 //!
-//! A running replica moves only if it violates a hard rule, never just because another node is better. Pending replicas are placed group by
-//! group: higher priorities first, then affinity targets, then replicas with few feasible nodes, then large ones.
+//! A running replica moves only if it violates a hard rule, never just because another node is better: each move restarts a process.
+//! Pending replicas are placed group by group. Higher priorities come first, so that they need not preempt what was just placed; then
+//! affinity targets, which their dependents need; then replicas with few feasible nodes, and large ones, because the others still fit
+//! into what those leave (first-fit decreasing).
 //!
 //! A replica that does not fit preempts lower-priority replicas on the node where that is least disruptive: lowest victim priority first,
 //! then fewest victims, then smallest. Victims are rescheduled if possible.
@@ -65,7 +67,7 @@
 //!   one point for a whole node, so it only decides between nodes that are otherwise equal.
 //! - **Moves.** A replica that does not stay costs its `move_cost`. Only [`Engine::improve`] takes this into account.
 //!
-//! Ties are broken by node name.
+//! Ties are broken by node name, so that a new leader decides as the old one did.
 //!
 //! # Performance
 //!

@@ -1,5 +1,8 @@
 //! A small state for tests.
 
+#[path = "../../tests/decisions/recorder.rs"]
+mod recorder;
+
 use icefield_api::{Capacity, StateVersion};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Bytes, Cpu, Machine, Node, Revision, Run, Service, Spec, Timestamp, Unit};
@@ -84,6 +87,7 @@ impl Sample {
         self.version = self.version.next();
         // A command that cannot be read from the log would stop every server.
         let logged = serde_json::to_string(&command.into()).unwrap();
+        recorder::record(self.version, &logged);
         self.state.apply(self.version, serde_json::from_str::<Proposal>(&logged).unwrap())
     }
 

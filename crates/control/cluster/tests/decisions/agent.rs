@@ -46,6 +46,8 @@ pub(crate) struct Agent {
     pub(crate) info: icefield_api::NodeInfo,
     /// The number of its starts.
     pub(crate) started: u64,
+    /// The reason why it cannot read new generations, if it is too old for them.
+    pub(crate) unreadable_config: Option<icefield_api::Line>,
     /// The time of its last message.
     spoke: u64,
     /// The message in flight, and the time when it was sent.
@@ -84,6 +86,7 @@ impl Agent {
             preparing: Vec::new(),
             info: Default::default(),
             started: 0,
+            unreadable_config: None,
             spoke: 0,
             message: None,
             reported: None,
@@ -222,6 +225,7 @@ impl Agent {
             api: "https://10.0.0.1:1".parse().ok(),
             drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
             info: self.info.clone(),
+            unreadable_config: self.unreadable_config.clone(),
             preparing: self.preparing.clone(),
             killed: self.killed.clone(),
             copies: self.copies.clone(),

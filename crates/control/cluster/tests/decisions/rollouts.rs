@@ -134,7 +134,7 @@ fn a_version_that_never_gets_healthy_rolls_back_at_its_deadline() {
     assert_eq!(status.message, "waiting for web/0 (unhealthy)");
     world.until(6_000, |world| world.rollout() == RolloutState::RolledBack);
     let message = &world.state.services["web"].rollout.message;
-    assert!(message.contains("did not become ready within 10s (unhealthy)"), "{message}");
+    assert!(message.contains("did not become ready within 10s (unhealthy: connection refused)"), "{message}");
 }
 
 #[test]

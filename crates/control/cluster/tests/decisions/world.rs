@@ -105,6 +105,7 @@ impl World {
         let numbers = self.generations();
         // A command that cannot be read from the log would stop every server.
         let logged = serde_json::to_string(&icefield_cluster::state::Proposal::from(command)).unwrap();
+        crate::recorder::record(self.version, &logged);
         let applied =
             self.state.apply(self.version, serde_json::from_str::<icefield_cluster::state::Proposal>(&logged).unwrap());
         for (replica, assignment) in self.state.placed.placement().iter() {

@@ -11,7 +11,7 @@ pub(crate) struct GenerationRejection {
 }
 
 impl GenerationRejection {
-    /// True if a newer release has derived the config. Fields that this one does not know are dropped, which changes the hash.
+    /// True if a newer release has derived the config. Where this one ignores a field that it does not know, the hash differs.
     pub(crate) const fn is_unreadable(&self) -> bool {
         matches!(self.reason, RejectionReason::UnknownSchema(_) | RejectionReason::WrongHash)
     }

@@ -2,7 +2,7 @@
 //!
 //! Each of them reports [`ClusterVersion::SUPPORTED`], and the leader raises [`State::cluster_version`] to the lowest of these.
 //! A command enters the log only once the cluster has reached its [`Command::required_version`], and node configs are derived as that
-//! version derives them. `tests/replay.rs` fails for a change that takes effect without a new version.
+//! version derives them. `tests/decisions/replay.rs` fails for a change that takes effect without a new version.
 
 use icefield_api::ClusterVersion;
 use icefield_spec::{Name, Spec};

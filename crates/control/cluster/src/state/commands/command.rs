@@ -16,6 +16,10 @@ use crate::state::{
 };
 
 /// A state change, as stored in the Raft log. All times (`at`) are Unix milliseconds on the proposing server's clock.
+///
+/// Every server must compute the same state from it, also years later from the log. So a command carries its time and the result of
+/// each decision, and applying it reads no clock and runs no scheduler. The state can change between a decision and its commit, for
+/// example under a new leader; `seen` and `expect` let the state machine reject what is outdated by then.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {
@@ -67,7 +71,7 @@ pub enum Command {
         /// The step to apply.
         step: SyncStep,
     },
-    /// Reschedules the ordinary replicas of an unreachable node.
+    /// Reschedules the ordinary replicas of an unreachable node. It need not wait for the lease, because they may run twice.
     Evacuate {
         /// The timestamp of the command.
         at: Timestamp,
@@ -204,7 +208,7 @@ pub enum Command {
         /// The nodes whose risks have changed; `None` for those that have none any more.
         changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
     },
-    /// Records the traffic that the mesh has measured.
+    /// Records the traffic that the mesh has measured. Unlike other observations it is replicated, because placement depends on it.
     Traffic {
         /// The flows whose rates have changed; 0 for those that have ended.
         changes: Vec<icefield_spec::Flow>,
@@ -274,7 +278,7 @@ pub enum Command {
         /// The step to apply.
         step: RebalanceStep,
     },
-    /// Releases a singleton once it is guaranteed to have stopped on its last node.
+    /// Releases a singleton once it is guaranteed to have stopped on its last node. No other node gets it before.
     Release {
         /// The timestamp of the command.
         at: Timestamp,
@@ -334,7 +338,7 @@ pub enum Command {
         /// The subject and the duration.
         request: icefield_api::SilenceRequest,
     },
-    /// Records that an alert receiver was notified.
+    /// Records that an alert receiver was notified, so that a new leader does not repeat the alerts.
     Notified {
         /// The hash of the receiver's spec.
         receiver: Revision,
@@ -435,7 +439,7 @@ pub enum RebalanceStep {
     },
 }
 
-/// The outcome of a command.
+/// The outcome of a command. A rejection is no error: the command is in the log, and each server must reject it alike.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
     /// The command was applied; holds the resulting state version.

@@ -16,7 +16,7 @@ use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 
 /// A request that may be applied.
-pub(super) struct Admitted {
+pub(super) struct AdmittedSpec {
     /// The spec of the whole cluster, with everything that the cluster fills in.
     pub(super) spec: ResolvedSpec,
     /// The changes that it would make.
@@ -34,7 +34,7 @@ pub(super) async fn admit(
     request: &ApplyRequest,
     (sender, author): (&Sender, Option<&Author>),
     was_applied: bool,
-) -> Result<Admitted, ApiError> {
+) -> Result<AdmittedSpec, ApiError> {
     let stack = request.stack_name();
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(request).as_ref());
     let spec = merged_spec(state, request, author)?;
@@ -58,7 +58,7 @@ pub(super) async fn admit(
     if stack.is_some() || !spec.declared_by.is_empty() {
         view::restrict_report(&mut report, state, &spec, stack);
     }
-    Ok(Admitted { spec, report, declared_replicas })
+    Ok(AdmittedSpec { spec, report, declared_replicas })
 }
 
 /// Rejects what is new in `spec` and would not work: priorities above their namespaces' maximum, backups that have nowhere to go, replicas

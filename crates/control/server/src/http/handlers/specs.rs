@@ -13,7 +13,7 @@ use icefield_cluster::state::{ExpectedState, Outdated, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{Name, Problems, Revision, Spec, StackName, Timestamp};
 
-use super::admission::{Admitted, admit};
+use super::admission::{AdmittedSpec, admit};
 use super::packages::{check_ownership, check_stored, missing_upload_errors};
 use super::secrets::generate;
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
@@ -71,7 +71,7 @@ pub(crate) async fn plan(
     let mut request = body.parse().await?;
     prepare(&app, &mut request, &sender).await?;
     let state = app.state().await?;
-    let Admitted { spec, mut report, .. } =
+    let AdmittedSpec { spec, mut report, .. } =
         admit(&app, &state, &request, (&sender, Some(&sender.author)), false).await?;
     let own = spec
         .services
@@ -123,7 +123,7 @@ pub(super) async fn apply_request(
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
         let first = app.previous_outcome(&write, &state);
-        let Admitted { spec, report: mut plan, declared_replicas } =
+        let AdmittedSpec { spec, report: mut plan, declared_replicas } =
             admit(&app, &state, &request, (&sender, write.author().as_ref()), first.is_some()).await?;
         let revision = spec.revision();
         let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
