@@ -1,6 +1,6 @@
 //! The solvers of a rebalance.
 
-use std::io::{BufWriter, Write as _};
+use icefield_process::{Run, UNLIMITED};
 use std::process::Stdio;
 
 use icefield::{CommandError, addon};
@@ -36,18 +36,13 @@ impl Qaoa {
     fn solve(&self, problem: &Problem, start: &[Option<u32>]) -> Result<Vec<Option<u32>>, CommandError> {
         let failed = |error: &dyn std::error::Error| CommandError::caused_by("icefield-quantum failed", error);
         let mut command = addon::command("quantum")?;
-        command.args(["solve", &self.seconds.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| failed(&error))?;
-        let written = child.stdin.take().map_or(Ok(()), |stdin| {
-            let mut stdin = BufWriter::new(stdin);
-            serde_json::to_writer(&mut stdin, &(problem, start))?;
-            stdin.flush()
-        });
-        let output = child.wait_with_output().map_err(|error| failed(&error))?;
+        command.args(["solve", &self.seconds.to_string()]);
+        let input = serde_json::to_vec(&(problem, start)).map_err(|error| failed(&error))?;
+        let run = Run::new(&mut command, UNLIMITED).input(&input).stderr(Stdio::inherit()).foreground();
+        let output = run.output().map_err(|error| failed(&error))?;
         if !output.status.success() {
             return Err(CommandError::new(format!("icefield-quantum failed: {}", output.status)));
         }
-        written.map_err(|error| failed(&error))?;
         serde_json::from_slice(&output.stdout).map_err(|error| failed(&error))
     }
 }

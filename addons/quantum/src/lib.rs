@@ -25,6 +25,8 @@
 //! - All replicas of a run take the same steps. Whatever depends on a replica's clock, disk or CPU is agreed on first.
 //! - A checkpoint is deleted only when all replicas have a newer one, with its copy on another node.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod checkpoints;
 mod cli;
 mod gang;

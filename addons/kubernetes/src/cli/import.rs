@@ -1,5 +1,6 @@
 //! `import` for manifests, and for a namespace of a running cluster.
 
+use icefield_process::{Run, UNLIMITED};
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -42,7 +43,11 @@ pub(super) fn run(task: &ManifestImport<'_>) -> Result<u8, CommandError> {
 fn kustomize(directory: &Path) -> Result<String, CommandError> {
     let shown = directory.display();
     for (program, verb) in [("kustomize", "build"), ("kubectl", "kustomize")] {
-        let output = match Command::new(program).arg(verb).arg(directory).stderr(Stdio::inherit()).output() {
+        let output = match Run::new(Command::new(program).arg(verb).arg(directory), UNLIMITED)
+            .foreground()
+            .stderr(Stdio::inherit())
+            .output()
+        {
             Ok(output) => output,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(CommandError::caused_by(format!("cannot run {program}"), &error)),

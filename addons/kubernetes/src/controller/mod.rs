@@ -13,6 +13,7 @@ mod metrics;
 mod placer;
 mod webhook;
 
+use icefield_backoff::Backoff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +88,7 @@ impl Controller {
         let mut failures = 0;
         loop {
             failures = task().await.map_or_else(|error| self.report(&error, failures), |()| 0);
-            tokio::time::sleep(interval * (1 << failures.min(4))).await;
+            tokio::time::sleep(Backoff::new(interval, interval * 16).exact_delay(failures)).await;
         }
     }
 

@@ -1,5 +1,6 @@
 //! Assigns nodes to gated pods and removes their scheduling gates.
 
+use icefield_backoff::Backoff;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,7 +42,7 @@ impl Controller {
         let mut failures = 0;
         loop {
             let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
-            tokio::time::sleep(BATCH_DELAY * (1 << failures.min(6))).await;
+            tokio::time::sleep(Backoff::new(BATCH_DELAY, BATCH_DELAY * 64).exact_delay(failures)).await;
             if let Some(snapshot) = self.cache.snapshot()
                 && self.election.is_leader()
             {

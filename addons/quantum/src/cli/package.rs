@@ -1,5 +1,6 @@
 //! The package of a run. It carries this program, so nodes need no add-on.
 
+use icefield_process::{Run, SHORT};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,7 +31,7 @@ pub(super) fn pack(task: Option<&[u8]>) -> Result<Package, CommandError> {
 fn copy_program(target: &Path) -> Result<(), CommandError> {
     // Most of a debug build is symbols. The toolchain that made it usually has `strip`; without it, the package is only larger.
     if cfg!(debug_assertions) {
-        let stripped = Command::new("strip").arg("-o").arg(target).arg(own_binary()).output();
+        let stripped = Run::new(Command::new("strip").arg("-o").arg(target).arg(own_binary()), SHORT).output();
         if stripped.is_ok_and(|output| output.status.success()) {
             return Ok(());
         }

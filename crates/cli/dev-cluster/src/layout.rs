@@ -1,3 +1,4 @@
+use icefield_process::{Run, UNLIMITED};
 use std::fs::{DirBuilder, File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -214,10 +215,9 @@ impl Layout {
                 icefield_gitops::remove_tree(&entry.path());
                 if entry.path().exists() && !rustix::process::geteuid().is_root() {
                     // Files in the volumes of containers belong to subordinate users. What remains is reported below.
-                    let _ = std::process::Command::new("podman")
-                        .args(["unshare", "rm", "-rf", "--one-file-system", "--"])
-                        .arg(entry.path())
-                        .output();
+                    let mut podman = std::process::Command::new("podman");
+                    podman.args(["unshare", "rm", "-rf", "--one-file-system", "--"]).arg(entry.path());
+                    let _ = Run::new(&mut podman, UNLIMITED).foreground().output();
                 }
             } else {
                 fs::remove_file(entry.path())?;

@@ -3,6 +3,8 @@
 //! [`DevCluster`] supervises servers and agents as child processes, each agent with a loopback address and a port range of its own.
 //! [`Layout`] is its data directory, and [`Registry`] lets other commands find it.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod apply_loop;
 mod cluster;
 mod git;

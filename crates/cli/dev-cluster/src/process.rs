@@ -1,3 +1,4 @@
+use icefield_backoff::Backoff;
 use std::ffi::OsString;
 use std::fs;
 use std::fs::File;
@@ -37,8 +38,7 @@ pub(super) struct ProcessSpec {
     pub(super) shutdown_timeout: Duration,
 }
 
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// The uptime after which the restart backoff resets.
 const BACKOFF_RESET: Duration = Duration::from_secs(5);
 /// The poll interval for the power-off marker.
@@ -69,7 +69,7 @@ async fn supervise(
     mut stop: watch::Receiver<bool>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut pause = INITIAL_BACKOFF;
+    let mut retries = 0;
     loop {
         while spec.power_off_marker.as_ref().is_some_and(|marker| marker.exists()) {
             tokio::select! {
@@ -99,15 +99,15 @@ async fn supervise(
             continue;
         }
         if started.elapsed() > BACKOFF_RESET {
-            pause = INITIAL_BACKOFF;
+            retries = 0;
         }
         // The receiver is dropped during shutdown.
         let _ = notes.send(format!("{} {ended}; restarting it (log: {})", spec.title, spec.log.display()));
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(BACKOFF.exact_delay(retries)) => {}
             _ = stop.changed() => return,
         }
-        pause = (pause * 2).min(MAX_BACKOFF);
+        retries += 1;
     }
 }
 

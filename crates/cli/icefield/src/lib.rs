@@ -8,6 +8,7 @@
 //!
 //! Without the feature `linux`, this is only the client, which also builds for macOS.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![cfg_attr(not(feature = "linux"), expect(dead_code, reason = "shared modules have items for the omitted commands"))]
 
 pub mod addon;

@@ -6,6 +6,8 @@
 //! - Diagnostics come from the same evaluation as `icefield check`, in the background.
 //! - Completion, hover and go-to-definition come from `starlark_lsp`, which [`worker_main`] runs for one request.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod builtins;
 mod context;
 mod diagnostics;

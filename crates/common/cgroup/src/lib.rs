@@ -3,6 +3,8 @@
 //! Cgroups are created beneath the agent's own, so that limits of the agent also apply to its replicas: `OWN/icefield/INSTANCE/REPLICA`.
 //! Cgroup v2 is used if its controllers are delegated there, else cgroup v1.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod group;
 mod hierarchy;
 mod oom;

@@ -1,4 +1,4 @@
-use std::hash::{BuildHasher, RandomState};
+use icefield_backoff::{Backoff, jitter, random_fraction};
 use std::time::Duration;
 
 use icefield_api::HeartbeatReply;
@@ -68,13 +68,13 @@ impl HeartbeatBackoff {
             _ => Self::MAX_BACKOFF,
         };
         let first = Self::MIN_BACKOFF.max(self.lease.unwrap_or_default() / 8);
-        jitter((first * (1 << self.overload_count.saturating_sub(1))).min(longest))
+        Backoff::new(first, longest).delay(self.overload_count.saturating_sub(1))
     }
 
     /// Returns a random delay for a new agent's first sample, given the heartbeat `interval`: zero in a small fleet, up to two minutes in
     /// the largest. After a power outage, this lets servers handle registrations first.
     pub fn sample_delay(interval: Duration) -> Duration {
-        random_up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
+        (interval.saturating_sub(Self::MIN_BACKOFF) * 4).mul_f64(random_fraction())
     }
 
     /// Like [`Self::sample_delay`], for the first certificate and trust bundle report: up to ten minutes.
@@ -86,15 +86,6 @@ impl HeartbeatBackoff {
     pub fn long_poll(interval: Duration) -> Duration {
         jitter((interval * 15).min(Duration::from_secs(300)))
     }
-}
-
-/// Returns a random time between half of `time` and all of it.
-pub fn jitter(time: Duration) -> Duration {
-    time / 2 + random_up_to(time / 2)
-}
-
-fn random_up_to(time: Duration) -> Duration {
-    time.mul_f64(RandomState::new().hash_one(0) as f64 / u64::MAX as f64)
 }
 
 #[cfg(test)]

@@ -8,11 +8,14 @@
 //! The types of requests and responses are in `icefield-api`. This crate knows nothing of the state of a cluster, and nothing of what
 //! servers and agents do with the responses.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod body;
 mod client;
 mod heartbeat_backoff;
 mod http;
 mod keyring;
+pub mod prometheus;
 mod reach;
 mod untrusted;
 
@@ -21,7 +24,7 @@ pub use client::{
     Client, ClientError, HeartbeatStream, LogLine, LogLines, LogRequest, LogStream, MetricsOf, Session, SessionError,
     TracedGeneration,
 };
-pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
+pub use heartbeat_backoff::HeartbeatBackoff;
 pub use http::{Http, HttpOptions};
 pub use keyring::{
     CertRenewer, DiscoveryResult, IdentityDirectory, IdentityError, JoinError, JoiningMachine, Keyring, KeyringContent,

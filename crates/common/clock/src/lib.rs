@@ -22,6 +22,8 @@
 //! - An error bound is absent or true, never guessed. A worse grade counts immediately, and a better one only after a while.
 //! - The state has only grades, and only for nodes with a declared source. Offsets and bounds are observations.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod chrony;
 mod estimator;
 mod monitor;

@@ -3,6 +3,8 @@
 //! They act for a user, so they fail with a [`CommandError`], which has causes, hints and an exit code, and they tell a
 //! [`Reporter`] about their progress. They parse no arguments and print nothing.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 pub mod client;
 pub mod environment;
 mod error;

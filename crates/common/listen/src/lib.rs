@@ -16,6 +16,8 @@
 //! | `reserved.rs` | binds a daemon's port, and keeps it during restarts |
 //! | `write_timeout.rs` | closes connections whose client stops reading |
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod accept;
 mod activity;
 mod connection_groups;

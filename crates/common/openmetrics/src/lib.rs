@@ -1,6 +1,8 @@
 //! The OpenMetrics text format: [`exposition`] writes Icefield's metrics, [`text`] parses those of services, and [`summary`] reduces
 //! a scrape to the sample that an agent reports.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 pub mod exposition;
 pub mod summary;
 pub mod text;

@@ -7,6 +7,8 @@
 //! - Only [`Repository::init`] creates a repository.
 //! - A repository may be hostile, so restic's output is read with limits. Root should also use a [`Sandbox`].
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod error;
 mod launch;
 mod location;

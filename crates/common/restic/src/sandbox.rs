@@ -112,6 +112,7 @@ fn unshare_mounts() -> rustix::io::Result<()> {
 fn bind(root: &Path, path: &Path, mut flags: MountFlags) -> io::Result<()> {
     let failed = |error: Errno| io::Error::other(format!("cannot mount {}: {error}", path.display()));
     // In a user namespace, the kernel refuses to clear these flags.
+    #[allow(clippy::disallowed_methods, reason = "only the flags are read")]
     let inherited = statvfs(path).map_err(failed)?.f_flag;
     if inherited.contains(StatVfsMountFlags::RDONLY) {
         flags |= MountFlags::RDONLY;

@@ -3,6 +3,8 @@
 //! It uses only the public API. Its files are served without authentication and contain no data. Their content security policy forbids
 //! inline scripts, turning strings into markup, and cross-origin requests.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod relay;
 
 use axum::Router;

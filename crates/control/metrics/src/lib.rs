@@ -23,6 +23,8 @@
 //! - The dashboard can do only what the API lets its user do. It never makes markup of text, and its content security policy forbids
 //!   that.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod deadline;
 pub mod files;
 pub mod history;

@@ -183,8 +183,7 @@ impl Disk for DirectoryDisk {
     }
 
     fn free(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.path)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        Ok(icefield_fs::DiskSpace::of(&self.path)?.free)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {

@@ -24,6 +24,8 @@
 //! Simulations replace [`Disk`] and [`Transport`], through which all access to files and the network goes. [`blocking`]
 //! runs long work so that a simulation gives the same result each time.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod backup;
 mod blocking;
 mod directory;

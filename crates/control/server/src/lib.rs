@@ -21,6 +21,8 @@
 //!
 //! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod acme;
 mod backups;
 mod blocking;

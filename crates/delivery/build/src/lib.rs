@@ -3,6 +3,8 @@
 //! [`BuildOptions::build`] packs directories and downloads ([`packages`]), pulls or builds container images, runs Nix, and writes
 //! the resulting paths into the spec. `apply`, `icefield dev` and the sandbox of a `git push` all run it.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 pub mod apply;
 mod images;
 pub mod packages;

@@ -111,12 +111,8 @@ impl Directories {
     /// Removes the build caches that are not in use, the least recently used one first, while the disk is short of space.
     fn evict_builds(&self) {
         const MAX_RESERVE: u64 = 10 << 30;
-        let is_short = || {
-            rustix::fs::statvfs(&self.root).is_ok_and(|disk| {
-                disk.f_bavail.saturating_mul(disk.f_frsize)
-                    < MAX_RESERVE.min((disk.f_blocks / 5).saturating_mul(disk.f_frsize))
-            })
-        };
+        let is_short =
+            || icefield_fs::DiskSpace::of(&self.root).is_ok_and(|disk| disk.free < MAX_RESERVE.min(disk.size / 5));
         let mut caches: Vec<_> = fs::read_dir(self.root.join("caches")).into_iter().flatten().flatten().collect();
         caches.sort_by_cached_key(|cache| cache.metadata().and_then(|found| found.modified()).ok());
         for cache in caches.iter().take_while(|_| is_short()) {

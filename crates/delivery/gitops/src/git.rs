@@ -2,12 +2,13 @@
 //!
 //! Pushed content is never used as git configuration, so it cannot install hooks or filters.
 
+use icefield_process::Run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use icefield_api::{CommitId, Repository};
 
@@ -118,13 +119,13 @@ impl Git {
 
     /// Returns true if all objects that can be reached from `commit` exist.
     pub(crate) fn is_connected(&self, commit: &CommitId) -> io::Result<bool> {
-        Ok(self.command(["rev-list", "--objects", "--quiet", commit.as_str()]).output()?.status.success())
+        Ok(output(&mut self.command(["rev-list", "--objects", "--quiet", commit.as_str()]), &[])?.status.success())
     }
 
     /// Returns true if `ancestor` is in this repository, and is `commit` or in its history.
     pub(crate) fn is_ancestor(&self, ancestor: &CommitId, commit: &CommitId) -> io::Result<bool> {
         let mut command = self.command(["merge-base", "--is-ancestor", ancestor.as_str(), commit.as_str()]);
-        Ok(command.output()?.status.success())
+        Ok(output(&mut command, &[])?.status.success())
     }
 
     /// Maps each of `ids` that is a commit, or an annotated tag of one, to that commit.
@@ -157,18 +158,17 @@ pub(crate) fn ref_lines(record: &Repository) -> impl Iterator<Item = String> {
     branches.chain(record.tags.iter().map(|(tag, object)| format!("{object} refs/tags/{tag}")))
 }
 
+fn output(command: &mut Command, input: &[u8]) -> io::Result<std::process::Output> {
+    /// Repacking the largest repository takes minutes.
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3_600);
+    Run::new(command, TIMEOUT).input(input).foreground().output()
+}
+
 /// Runs a git command with `input` on stdin, and returns its stdout. `what` names the operation in errors.
 pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Result<String, PushError> {
     /// The number of trailing stderr lines included in an error.
     const STDERR_TAIL_LINES: usize = 5;
-    let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("cannot start git: {error}") })?;
-    let pipe = child.stdin.take();
-    let output = std::thread::scope(|scope| {
-        // If git exits without reading, its exit status says so.
-        scope.spawn(|| pipe.map(|mut pipe| pipe.write_all(input)));
-        child.wait_with_output()
-    })?;
+    let output = output(&mut command, input).map_err(|error| PushError::Git { what, output: error.to_string() })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

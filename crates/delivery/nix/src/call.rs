@@ -1,14 +1,14 @@
+use icefield_process::{Run, Running};
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use icefield_spec::Bytes;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
 use crate::NixError;
 use crate::confinement::Confinement;
@@ -27,16 +27,10 @@ pub(crate) struct Call<'a> {
 
 /// The number of trailing stderr lines shown after a failure.
 const STDERR_TAIL_LINES: usize = 25;
-/// The maximum line length, in bytes.
-const MAX_LINE: u64 = 64 << 10;
 /// The maximum size of stdout, in bytes.
 const MAX_STDOUT: u64 = 64 << 20;
 /// The maximum size in bytes of a log.
 const MAX_LOG: u64 = 128 << 20;
-/// The interval for checking whether the process must be stopped.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The grace period after SIGTERM.
-const STOP_GRACE: Duration = Duration::from_secs(3);
 /// The default timeout, for programs that only have to wait for the network.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -87,135 +81,64 @@ impl<'a> Call<'a> {
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         let mut command = std::mem::replace(&mut self.command, Command::new(&program));
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut transcript = StderrLog::new(self.log.as_deref())?;
-        let supervise = |mut child: Child| {
-            let end = self.supervise(&mut child, &mut transcript);
-            if !matches!(end, Ok(Outcome::Finished(..))) {
-                terminate(&mut child);
-            }
-            end
+        let timeout = self.timeout;
+        // Nix may ask for the password of an SSH key.
+        let start = move |command: &mut Command| {
+            Run::new(command, timeout).max_stdout(MAX_STDOUT as usize).foreground().start()
         };
+        let supervise = |running| self.supervise(running, &mut transcript);
         let started = match &self.confinement {
-            Some(confinement) => confinement.run(command, supervise),
-            None => command.spawn().map(supervise),
+            Some(confinement) => confinement.run(command, start, supervise),
+            None => start(&mut command).map(supervise),
         };
         let end = started.map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::NotInstalled { program: program.clone() },
             _ => NixError::Spawn { program: program.clone(), source },
         })?;
-        let what = self.what;
-        let log = self.log;
-        let output = transcript.last_lines();
-        match end.map_err(|source| NixError::Spawn { program, source })? {
-            Outcome::Finished(status, response) if status.success() => Ok(response),
-            Outcome::Finished(status, _) if output.is_empty() => {
-                Err(NixError::Failed { what, output: status.to_string(), log })
-            }
-            Outcome::Finished(..) => Err(NixError::Failed { what, output, log }),
-            Outcome::Cancelled => Err(NixError::Cancelled { what }),
-            Outcome::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
-            Outcome::TooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
-            Outcome::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
-        }
+        let (what, log, output) = (self.what, self.log, transcript.last_lines());
+        Err(match end {
+            Ok(end) if end.status.success() => return Ok(String::from_utf8_lossy(&end.stdout).into_owned()),
+            Ok(end) if output.is_empty() => NixError::Failed { what, output: end.status.to_string(), log },
+            Ok(_) => NixError::Failed { what, output, log },
+            Err(source) => match (source.kind(), self.confinement) {
+                (ErrorKind::Interrupted, _) => NixError::Cancelled { what },
+                (ErrorKind::TimedOut, _) => NixError::TimedOut { what, after: timeout, output, log },
+                (ErrorKind::FileTooLarge, _) => NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) },
+                (ErrorKind::OutOfMemory, Some(confinement)) => {
+                    NixError::OutOfMemory { what, limit: confinement.memory }
+                }
+                _ => NixError::Spawn { program, source },
+            },
+        })
     }
 
     /// Collects output until the process exits or must be killed.
-    fn supervise(&self, child: &mut Child, transcript: &mut StderrLog) -> std::io::Result<Outcome> {
-        let outputs = read_outputs(child);
-        let start = Instant::now();
-        let mut response = String::new();
-        let mut next_check = start;
-        loop {
-            match outputs.recv_timeout(POLL_INTERVAL) {
-                // Nix's garbage collector prints this harmless warning when it cannot read `/proc`.
-                Ok(Output::Line(line))
-                    if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
-                Ok(Output::Line(line)) => {
-                    self.on_line.inspect(|on_line| on_line(&line));
-                    transcript.add(line);
-                }
-                Ok(Output::Stdout(all)) => response = all,
-                Ok(Output::TooLarge) => return Ok(Outcome::TooLarge),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
-                    Some(status) => return Ok(Outcome::Finished(status, response)),
-                    None => std::thread::sleep(Duration::from_millis(1)),
-                },
+    fn supervise(&self, running: Running, transcript: &mut StderrLog) -> std::io::Result<std::process::Output> {
+        let pid = running.pid();
+        let on_line = |line: String| {
+            // Nix's garbage collector prints this harmless warning when it cannot read `/proc`.
+            if self.confinement.is_none() || !line.starts_with("GC Warning: pthread_getattr_np") {
+                self.on_line.inspect(|on_line| on_line(&line));
+                transcript.add(line);
             }
+        };
+        running.follow(on_line, || {
             if self.stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-                return Ok(Outcome::Cancelled);
+                return Err(ErrorKind::Interrupted.into());
             }
-            if start.elapsed() > self.timeout {
-                return Ok(Outcome::TimedOut);
-            }
-            if let Some(confinement) = self.confinement.as_ref()
-                && Instant::now() >= next_check
+            if self
+                .confinement
+                .as_ref()
+                .is_some_and(|confinement| memory_of(pid).is_some_and(|used| used > confinement.memory))
             {
-                next_check = Instant::now() + POLL_INTERVAL;
-                if memory_of(child).is_some_and(|used| used > confinement.memory) {
-                    // Skip the grace period, in which it could allocate gigabytes more.
-                    child.kill()?;
-                    return Ok(Outcome::OutOfMemory(confinement.memory));
-                }
+                // Skip the grace period, in which it could allocate gigabytes more.
+                kill_process(pid, Signal::KILL)?;
+                return Err(ErrorKind::OutOfMemory.into());
             }
-        }
+            Ok(())
+        })
     }
-}
-
-/// The outcome of a subprocess.
-enum Outcome {
-    /// The process exited with this status and stdout.
-    Finished(ExitStatus, String),
-    /// The caller cancelled the call.
-    Cancelled,
-    /// The process timed out.
-    TimedOut,
-    /// Stdout exceeded [`MAX_STDOUT`].
-    TooLarge,
-    /// The process exceeded this memory limit.
-    OutOfMemory(Bytes),
-}
-
-/// A piece of a process's output.
-enum Output {
-    /// A line of stderr.
-    Line(String),
-    /// All of stdout.
-    Stdout(String),
-    /// Stdout exceeded [`MAX_STDOUT`].
-    TooLarge,
-}
-
-/// Reads stdout and stderr on threads. The channel closes once both reach EOF, and applies backpressure while it is full.
-fn read_outputs(child: &mut Child) -> Receiver<Output> {
-    let (sender, outputs) = sync_channel(64);
-    if let Some(stdout) = child.stdout.take() {
-        let sender = sender.clone();
-        std::thread::spawn(move || {
-            let mut stdout = stdout.take(MAX_STDOUT + 1);
-            let mut response = Vec::new();
-            // If reading fails halfway, the response cannot be parsed, which the caller reports.
-            let _ = stdout.read_to_end(&mut response);
-            let _ = sender.send(match stdout.limit() {
-                0 => Output::TooLarge,
-                _ => Output::Stdout(String::from_utf8_lossy(&response).into_owned()),
-            });
-        });
-    }
-    if let Some(mut stderr) = child.stderr.take().map(BufReader::new) {
-        std::thread::spawn(move || {
-            let mut line = Vec::new();
-            while (&mut stderr).take(MAX_LINE).read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
-                let text = String::from_utf8_lossy(&line).trim_end_matches(['\n', '\r']).to_owned();
-                if sender.send(Output::Line(text)).is_err() {
-                    return;
-                }
-                line.clear();
-            }
-        });
-    }
-    outputs
 }
 
 /// Captured stderr: the last lines in memory, and the first [`MAX_LOG`] bytes in a log file.
@@ -258,20 +181,6 @@ fn create(path: &Path) -> Result<File, NixError> {
         std::fs::create_dir_all(directory).map_err(NixError::file("create", directory))?;
     }
     File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
-}
-
-/// Sends SIGTERM, so that the process can stop its children, then SIGKILL after the grace period.
-fn terminate(child: &mut Child) {
-    let _ = kill_process(Pid::from_child(child), Signal::TERM);
-    let start = Instant::now();
-    while start.elapsed() < STOP_GRACE {
-        if child.try_wait().is_ok_and(|ended| ended.is_some()) {
-            return;
-        }
-        std::thread::sleep(POLL_INTERVAL / 5);
-    }
-    let _ = child.kill();
-    let _ = child.wait();
 }
 
 #[cfg(test)]

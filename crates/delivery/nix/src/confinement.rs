@@ -4,13 +4,14 @@
 //! world-readable store, and git runs commands that a repository configures. So Landlock restricts file access, the environment is
 //! scrubbed, git runs through `git.sh`, and memory is limited.
 
+use icefield_process::Running;
 use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::mpsc::channel;
 
 use icefield_spec::Bytes;
@@ -96,7 +97,12 @@ impl Confinement {
 
     /// Spawns the confined process and passes it to `supervise`. It is killed when that returns or this process exits. Without Landlock
     /// (before Linux 5.13, and on macOS), file access is unrestricted.
-    pub(crate) fn run<T>(&self, mut command: Command, supervise: impl FnOnce(Child) -> T) -> io::Result<T> {
+    pub(crate) fn run<T>(
+        &self,
+        mut command: Command,
+        start: impl FnOnce(&mut Command) -> io::Result<Running> + Send,
+        supervise: impl FnOnce(Running) -> T,
+    ) -> io::Result<T> {
         self.set_variables(&mut command)?;
         kernel::kill_on_parent_death(&mut command);
         std::thread::scope(|scope| {
@@ -105,12 +111,12 @@ impl Confinement {
             // Landlock restricts the calling thread irreversibly, so use a dedicated one. Child processes inherit the restrictions.
             scope.spawn(move || {
                 let restricted = kernel::restrict_this_thread(&self.readable, &self.writable);
-                let _ = sender.send(restricted.and_then(|()| command.spawn()));
+                let _ = sender.send(restricted.and_then(|()| start(&mut command)));
                 let _ = ended.recv();
             });
             let child = started.recv().map_err(io::Error::other)??;
             // Parallel evaluations may still exhaust memory together. Make the OOM killer pick one of them.
-            let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
+            let _ = fs::write(format!("/proc/{}/oom_score_adj", child.pid()), "1000");
             Ok(supervise(child))
         })
     }

@@ -7,6 +7,8 @@
 //!
 //! An agent only uses [`Nix::realise`], which neither evaluates nor builds.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod boot;
 mod build;
 mod build_cache;

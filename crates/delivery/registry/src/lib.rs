@@ -3,6 +3,8 @@
 //! `oci-client` speaks the protocol. It buffers manifests, tokens and error responses without bound, so a [`Repository`] makes each
 //! request in a worker process with limited memory and time. That process calls [`worker_main`].
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod credentials;
 mod endpoint;
 mod error;

@@ -3,6 +3,8 @@
 //! `icefield-provision` has the mechanisms for one machine. This crate orders them across many, and coordinates with the cluster, so
 //! that a machine is drained before it is destroyed and an upgrade never costs the quorum.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 pub mod autoscaler;
 pub mod cloud;
 pub mod drain;

@@ -1,5 +1,6 @@
 //! Builds a pool's machine image with Nix or from a root file system, or reuses a cached one.
 
+use icefield_process::{Run, SHORT};
 use std::fs;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -220,7 +221,7 @@ impl ImageOptions {
 /// Deletes a directory tree, including read-only directories. The next build cleans up any leftovers.
 fn delete(directory: &Path) {
     if fs::remove_dir_all(directory).is_err() && directory.exists() {
-        let _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(directory).output();
+        let _ = Run::new(std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(directory), SHORT).output();
         let _ = fs::remove_dir_all(directory);
     }
 }

@@ -20,6 +20,8 @@
 //! - **image**: the file system of a container, whose layers the cluster stores as packages; also the disk that all machines of a pool
 //!   boot.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 #[cfg(target_os = "linux")]
 pub mod boot;
 pub mod image;

@@ -3,6 +3,8 @@
 //!
 //! All bodies are JSON. Responses carry the version of their format in `schema`. Within one version, fields are only added.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod auth;
 mod delivery;
 mod fleet;

@@ -31,6 +31,8 @@
 //! | `watch` | the location where a file is busy when it hits a limit |
 //! | `isolated`, `worker`, `directory` | the separate process, and access to the file system |
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod arg;
 mod blame;
 mod call;

@@ -67,6 +67,8 @@
 //! # }
 //! ```
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod authority;
 mod bundle;
 mod ca_certificate;

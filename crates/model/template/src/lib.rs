@@ -4,6 +4,8 @@
 //! So servers and agents use this crate only through
 //! [`icefield_worker::TemplateWorker`], in a process with limits. A test keeps it out of their dependency graphs.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod check;
 mod nesting;
 mod reference;

@@ -6,6 +6,8 @@
 //! [`run_worker`] starts such a process, writes requests to its stdin and collects the responses. The process needs no code for the limits:
 //! its rlimits are set from outside, before the first request. [`TemplateWorker`] renders configuration templates this way.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod failure;
 mod pipes;
 mod run;

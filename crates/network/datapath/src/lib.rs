@@ -12,6 +12,8 @@
 //! - **cluster address**: a node's own address in its subnet, and the gateway of its replicas.
 //! - **host address**: a node's address outside the cluster network, on which its plain programs listen.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod apply;
 mod config;
 mod error;

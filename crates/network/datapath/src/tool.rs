@@ -1,10 +1,7 @@
+use icefield_process::{Run, SHORT};
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
-
-use rustix::fs::{MemfdFlags, memfd_create};
+use std::io::{self};
+use std::process::{Command, Output};
 
 use crate::DatapathError;
 
@@ -29,32 +26,19 @@ impl Tool {
 
     pub(crate) fn run_with_input(self, arguments: &[impl AsRef<OsStr>], input: &str) -> Result<String, DatapathError> {
         let Self { program, package } = self;
-        let mut command = Command::new(program);
-        if self == Self::WIREGUARD_GO {
-            // Its daemon must survive a timeout that kills this process group.
-            command.process_group(0);
-        }
-        capture(command.args(arguments), input).map_err(|error| match error.kind() {
+        capture(Command::new(program).args(arguments), input).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DatapathError::MissingTool { program, package },
             _ => DatapathError::Tool { program, message: error.to_string() },
         })
     }
 }
 
-/// Runs a command with files for its streams. A daemon would keep pipes open, and older versions of nft cannot read from one.
 fn capture(command: &mut Command, input: &str) -> io::Result<String> {
-    let create = || memfd_create("stream", MemfdFlags::CLOEXEC).map(File::from);
-    let read = |mut file: File| file.rewind().and_then(|()| io::read_to_string(file));
-    let mut stdin = create()?;
-    stdin.write_all(input.as_bytes())?;
-    stdin.rewind()?;
-    let stdout = create()?;
-    let stderr = create()?;
-    let status = command.stdin(stdin).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).status()?;
+    let Output { status, stdout, stderr } = Run::new(command, SHORT).input(input.as_bytes()).output()?;
     if status.success() {
-        return read(stdout);
+        return Ok(String::from_utf8_lossy(&stdout).into_owned());
     }
-    let output = read(stderr)? + &read(stdout)?;
+    let output = String::from_utf8_lossy(&[stderr, stdout].concat()).into_owned();
     let error = output.lines().find(|line| line.to_lowercase().contains("error")).or(output.lines().next());
     Err(io::Error::other(error.map_or(status.to_string(), str::to_owned)))
 }

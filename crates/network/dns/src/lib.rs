@@ -6,6 +6,8 @@
 //! The agent runs one such server for plain programs. Each container and virtual machine has its own ([`serve_replica`]),
 //! whose zone has only the services that it may call, and also their short names and aliases.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
 mod answer;
 mod client;
 mod forward;

@@ -19,6 +19,7 @@
 //! - **gateway**: the ingress, a daemon that forwards external traffic to services according to its *routes*. It runs the *proxy*.
 //! - **mesh**: the per-node proxies that carry connections between services in mTLS *tunnels*.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![cfg_attr(not(test), warn(clippy::unused_result_ok))]
 
 mod access_log;

@@ -1,5 +1,6 @@
 //! Per-replica statistics: latency, failures and the retry budget.
 
+use icefield_backoff::Backoff;
 use std::time::{Duration, Instant};
 
 /// The decay time constant of the peak latency, in seconds.
@@ -13,7 +14,7 @@ const FAILURE_PENALTY: f32 = 0.1;
 /// The number of consecutive failures that make an outlier.
 const OUTLIER_THRESHOLD: u32 = 5;
 /// The initial and maximum ejection time. It doubles with each ejection until a request succeeds.
-const EJECTION_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const EJECTION_TIME: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// The time in which a new replica ramps up to its full share of traffic.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// The retry budget: tokens earned per request, tokens earned per second, and the maximum balance.
@@ -26,7 +27,7 @@ pub(crate) struct ReplicaStats {
     /// The average of the last few latencies, and its value without overload; `None` before the first response.
     averages: Option<(f32, f32)>,
     failures: u32,
-    next_ejection: Duration,
+    ejections_in_a_row: u32,
     pub(crate) ejected_until: Option<Instant>,
     /// The time at which the replica was discovered; `None` if it was known at startup.
     added_at: Option<Instant>,
@@ -41,7 +42,7 @@ impl ReplicaStats {
             measured: now,
             averages: None,
             failures: 0,
-            next_ejection: EJECTION_TIME.0,
+            ejections_in_a_row: 0,
             ejected_until: None,
             added_at: is_new.then_some(now),
             retries: RETRY_BUDGET.2,
@@ -76,7 +77,7 @@ impl ReplicaStats {
         let recent = recent + (latency - recent) / 16.0;
         self.averages = Some((recent, recent.min(usual + (recent - usual) * (pause / BASELINE_DECAY_SECS).min(1.0))));
         self.failures = 0;
-        self.next_ejection = EJECTION_TIME.0;
+        self.ejections_in_a_row = 0;
         self.add_latency(latency, now);
     }
 
@@ -102,8 +103,8 @@ impl ReplicaStats {
     pub(crate) fn eject(&mut self, now: Instant) -> bool {
         let is_first = self.ejected_until.is_none();
         if is_first {
-            self.ejected_until = Some(now + self.next_ejection);
-            self.next_ejection = (self.next_ejection * 2).min(EJECTION_TIME.1);
+            self.ejected_until = Some(now + EJECTION_TIME.exact_delay(self.ejections_in_a_row));
+            self.ejections_in_a_row += 1;
         }
         is_first
     }

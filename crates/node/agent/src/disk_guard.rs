@@ -87,10 +87,9 @@ impl Disk {
     fn of(directory: &Path) -> Self {
         /// The number of inodes that ext4 has for the largest reserve of bytes.
         const MAX_RESERVED_INODES: u64 = 1 << 18;
-        let Ok(disk) = rustix::fs::statvfs(directory) else { return Self::default() };
-        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        let inodes = (disk.f_files / 100 * 15).min(MAX_RESERVED_INODES);
-        Self { free: [free, disk.f_favail], reserve: [reserved_bytes(size), inodes] }
+        let Ok(disk) = icefield_fs::DiskSpace::of(directory) else { return Self::default() };
+        let inodes = (disk.inodes / 100 * 15).min(MAX_RESERVED_INODES);
+        Self { free: [disk.free, disk.free_inodes], reserve: [reserved_bytes(disk.size), inodes] }
     }
 
     /// Returns the indexes of the resources that are below their reserve.

@@ -1,7 +1,7 @@
 //! Finds out what the node offers: its tools, and whether its sandbox drivers work.
 
+use icefield_process::Run;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use icefield_runtime::driver::{Driver, DriverHost, Drivers};
 use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Cpu};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::outbox::Outbox;
 
@@ -157,11 +157,11 @@ async fn check(driver: &'static dyn Driver, drivers: &Arc<Drivers>, groups: &Cgr
 
 /// Returns the name of a tool, followed by its version if it tells that.
 async fn with_version(host: &DriverHost, name: &str) -> String {
-    let mut command = tokio::process::Command::new(name);
+    let mut command = std::process::Command::new(name);
     command.arg(if name == "restic" { "version" } else { "--version" });
-    command.env_clear().env("PATH", &host.tool_path).stdin(Stdio::null()).kill_on_drop(true);
+    command.env_clear().env("PATH", &host.tool_path);
     // The version is only for display.
-    let output = timeout(VERSION_TIMEOUT, command.output()).await.ok().and_then(Result::ok);
+    let output = Run::new(&mut command, VERSION_TIMEOUT).output_async().await.ok();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     let mut words = text.split_whitespace().map(|word| word.trim_start_matches('v'));
     match words.find(|word| word.starts_with(|first: char| first.is_ascii_digit())) {

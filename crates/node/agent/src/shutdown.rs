@@ -1,8 +1,7 @@
-use std::process::Stdio;
+use icefield_process::Run;
 use std::time::Duration;
 
-use tokio::process::Command;
-use tokio::time::timeout;
+use std::process::Command;
 
 /// The shutdown mode, which decides whether replicas keep running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,8 +16,6 @@ pub enum Shutdown {
 pub(crate) async fn is_host_shutting_down() -> bool {
     // systemd responds slowly while it is stopping all services.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-    let mut ask = Command::new("systemctl");
-    ask.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let reply = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
-    reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply.stdout.trim_ascii() == b"stopping"))
+    let reply = Run::new(Command::new("systemctl").arg("is-system-running"), SHUTDOWN_TIMEOUT).output_async().await;
+    reply.is_ok_and(|reply| reply.stdout.trim_ascii() == b"stopping")
 }

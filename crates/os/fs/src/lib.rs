@@ -1,8 +1,11 @@
-//! Atomic replacement of files, and [`untrusted`] directory trees. All state files are written through this crate.
+//! Atomic replacement of files, [`DiskSpace`], and [`untrusted`] directory trees. All state files are written through this crate.
 //!
 //! The content goes to a temporary file beside the target, which is then renamed. For durability, the file is flushed before the
 //! rename and its directory after it (Pillai et al., "All File Systems Are Not Created Equal", 2014).
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+mod space;
 #[cfg(any(test, not(target_os = "linux")))]
 mod trusted;
 #[cfg(target_os = "linux")]
@@ -13,6 +16,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+pub use space::{DiskSpace, RESERVED_BYTES, check_room};
 #[cfg(not(target_os = "linux"))]
 pub use trusted::remove_tree;
 #[cfg(target_os = "linux")]

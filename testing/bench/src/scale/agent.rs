@@ -8,7 +8,8 @@ use icefield_api::{
     AgentUrl, Alive, Capacity, EndpointWatch, Heartbeat, HeartbeatReply, NodeSample, RenewRequest, ReplicaReport,
     ReplicaState, RoundTrips, SampleResponse, TypedOperation as _,
 };
-use icefield_client::{HeartbeatBackoff, jitter};
+use icefield_backoff::jitter;
+use icefield_client::HeartbeatBackoff;
 use icefield_pki::{Credential, ExpectedPeer, client_config};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};

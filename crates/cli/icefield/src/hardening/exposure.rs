@@ -1,5 +1,6 @@
 //! Items 2.7 and 2.8: the ports that are open to the outside on a node with a public address.
 
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -70,7 +71,8 @@ impl Exposure {
 }
 
 fn managed_ports() -> Result<BTreeSet<u16>, String> {
-    let output = Command::new("nft").args(["--json", "list", "table", "inet", FIREWALL_TABLE]).output();
+    let output =
+        Run::new(Command::new("nft").args(["--json", "list", "table", "inet", FIREWALL_TABLE]), SHORT).output();
     let output = output.map_err(|error| format!("cannot run nft: {error}"))?;
     if !output.status.success() {
         return Err(format!("there is no nftables table {FIREWALL_TABLE:?}, or this user may not read it"));

@@ -1,21 +1,20 @@
+use icefield_backoff::Backoff;
 use std::time::{Duration, Instant};
 
 /// Exponential backoff with jitter, up to a deadline.
 #[derive(Debug)]
 pub(super) struct Retry {
     until: Instant,
-    backoff: Duration,
+    retries: u32,
 }
 
 impl Retry {
-    /// The initial backoff.
-    const MIN_BACKOFF: Duration = Duration::from_millis(50);
-    /// The maximum backoff, unless a server's `Retry-After` is longer.
-    const MAX_BACKOFF: Duration = Duration::from_secs(1);
+    /// The backoff, unless a server sends `Retry-After`.
+    const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
     /// Creates the backoff for a request that may be retried until `until`.
     pub(super) fn new(until: Instant) -> Self {
-        Self { until, backoff: Self::MIN_BACKOFF }
+        Self { until, retries: 0 }
     }
 
     /// Returns the delay before the next attempt, or `None` after the deadline. `retry_after` is the server's `Retry-After`. `random`, from 0 to
@@ -24,9 +23,9 @@ impl Retry {
         let backoff = match retry_after {
             // Never retry earlier than `Retry-After`.
             Some(retry_after) => retry_after.mul_f64(1.0 + random / 2.0),
-            None => self.backoff.mul_f64(0.5 + random / 2.0),
+            None => Self::BACKOFF.exact_delay(self.retries).mul_f64(0.5 + random / 2.0),
         };
-        self.backoff = (self.backoff * 2).min(Self::MAX_BACKOFF);
+        self.retries += 1;
         (now + backoff < self.until).then_some(backoff)
     }
 }

@@ -1,6 +1,5 @@
 //! Sends requests, with failover between servers and retries.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -72,7 +71,7 @@ impl Client {
                 Err(attempt) => attempt,
             };
             let RetryPolicy::After(asked) = attempt.policy else { return Err(attempt.error) };
-            match retry.backoff(Instant::now(), asked, random()) {
+            match retry.backoff(Instant::now(), asked, icefield_backoff::random_fraction()) {
                 Some(backoff) => tokio::time::sleep(backoff).await,
                 None => return Err(attempt.error),
             }
@@ -251,11 +250,6 @@ enum RetryPolicy {
 fn retry_after(response: &Response) -> Duration {
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Duration::from_secs(seconds.unwrap_or(1))
-}
-
-/// Returns a random number from 0 to 1.
-fn random() -> f64 {
-    RandomState::new().hash_one(0) as f64 / u64::MAX as f64
 }
 
 async fn rejection(response: Response, server: &str) -> ClientError {

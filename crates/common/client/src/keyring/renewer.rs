@@ -1,4 +1,4 @@
-use std::hash::{BuildHasher, RandomState};
+use icefield_backoff::Backoff;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{RenewRequest, TrustRevisions};
@@ -31,7 +31,7 @@ impl CertRenewer {
     /// The interval for checking whether a renewal is due.
     const CHECK_INTERVAL: Duration = Duration::from_secs(60);
     /// The minimum and maximum backoff.
-    const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+    const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 
     /// Like [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
     pub async fn run_after(mut self, delay: impl Future<Output = ()>) {
@@ -53,9 +53,9 @@ impl CertRenewer {
 
     /// Runs until cancelled, or until the sender of `trust_revisions` is dropped.
     pub async fn run(mut self) {
-        let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
+        let jitter = icefield_backoff::random_fraction();
         let mut reported = None;
-        let mut delay = Self::BACKOFF.0;
+        let mut retries = 0;
         loop {
             let trust_revisions = *self.trust_revisions.borrow_and_update();
             match due(&self.keyring.content(), reported, trust_revisions.as_ref(), now(), jitter) {
@@ -70,7 +70,7 @@ impl CertRenewer {
                     Ok(bundle) => {
                         let revoked = trust_revisions.and_then(|trust_revisions| trust_revisions.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
-                        delay = Self::BACKOFF.0;
+                        retries = 0;
                         continue;
                     }
                     Err(error) => {
@@ -78,8 +78,8 @@ impl CertRenewer {
                     }
                 },
             }
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(Self::BACKOFF.1);
+            tokio::time::sleep(Self::BACKOFF.delay(retries)).await;
+            retries += 1;
         }
     }
 

@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use icefield_api::{BackupCause, BackupFailure};
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstatvfs, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt as _;
 use tokio::runtime::Handle;
@@ -21,9 +21,6 @@ use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 use super::StoreError;
 use super::request::{DIRECTORIES, FileName, is_hex};
 use super::store::{Listing, UPLOADS, Upload, download};
-
-/// The space that stays free for the machine's other users, in bytes.
-const RESERVE: u64 = 256 << 20;
 
 /// The further space that pack files must leave for the others, in bytes. Restic writes locks and indexes even to delete snapshots.
 const METADATA_RESERVE: u64 = 64 << 20;
@@ -112,7 +109,7 @@ impl DirectoryStore {
             if directories == ["locks"] {
                 delete_abandoned(&uploads)?;
             }
-            let reserve = RESERVE + if directories.contains(&"data") { METADATA_RESERVE } else { 0 };
+            let reserve = if directories.contains(&"data") { METADATA_RESERVE } else { 0 };
             let stored = receive(&mut content, &uploads, &temporary, reserve).and_then(|()| {
                 let directory = directories.iter().try_fold(root, |parent, name| create_directory(&parent, name))?;
                 renameat(&uploads, &temporary, &directory, name)?;
@@ -216,8 +213,7 @@ fn receive(content: &mut impl Read, uploads: &File, name: &str, reserve: u64) ->
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let file = File::from(openat(uploads, name, flags, Mode::RUSR | Mode::WUSR)?);
     let mut file = BufWriter::with_capacity(BUFFER_SIZE, file);
-    // Some network file systems report no size at all.
-    while fstatvfs(uploads).map(|disk| disk.f_blocks == 0 || disk.f_bavail.saturating_mul(disk.f_frsize) > reserve)? {
+    while icefield_fs::DiskSpace::of_open(uploads)?.has_room_for(reserve) {
         if io::copy(&mut content.take(CHUNK_SIZE), &mut file)? == 0 {
             return file.into_inner()?.sync_all();
         }

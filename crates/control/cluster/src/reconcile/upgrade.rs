@@ -102,12 +102,12 @@ mod tests {
             let named: Vec<String> = refusal.iter().flat_map(|older| &older.0).map(ToString::to_string).collect();
             assert_eq!(named.join(" "), older);
             for (delay, may_rise) in [(0, false), (ROLLBACK_WINDOW.get() - 1, false), (1, true)] {
-                now = now + Millis::new(delay);
+                now += Millis::new(delay);
                 let (state, config) = (&sample.state, &Config::default());
                 let command =
                     due(&mut Pass { state, seen: &seen, config, now, planner, memory, findings: Findings::default() });
                 assert!(may_rise || command.is_none());
-                command.into_iter().for_each(|command| _ = sample.done(command));
+                command.into_iter().for_each(|command| sample.done(command));
             }
             assert_eq!(sample.state.cluster_version, ClusterVersion::new(expected), "{older}");
         }

@@ -1,13 +1,13 @@
 //! Agents that are older than their servers.
 
-use crate::declare::{name, web};
+use crate::declare::web;
 use crate::world::World;
 
 #[test]
 fn a_node_that_cannot_read_its_config_has_a_condition_and_gets_no_new_replicas() {
     let mut world = World::settled(&web(3, "v1", 3));
     let set = |world: &mut World, reason: Option<&str>| {
-        world.agents.get_mut(&name("n1")).unwrap().unreadable_config = reason.map(Into::into);
+        world.agents.get_mut("n1").unwrap().unreadable_config = reason.map(Into::into);
         world.run(60_000);
         serde_json::to_string(&world.status().conditions).unwrap()
     };

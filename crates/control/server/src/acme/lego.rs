@@ -1,17 +1,16 @@
 //! DNS-01 through [lego](https://go-acme.github.io/lego/) 4 or 5. It gets a signing request, so the private key never reaches a file.
 
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_spec::{DnsProvider, Revision};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use std::process::Command;
 use tokio::fs;
-use tokio::process::Command;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use super::plan::WantedCertificate;
 use crate::context::{Context, ExternalError, secret};
@@ -29,7 +28,7 @@ const MAX_QUOTED: usize = 400;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LegoError {
-    #[error("cannot run lego: {0}; install it on all servers")]
+    #[error("{0}; install it on all servers")]
     Spawn(io::Error),
     #[error("cannot access the files of lego: {0}")]
     Files(#[from] io::Error),
@@ -37,8 +36,6 @@ pub(super) enum LegoError {
     Secret(#[from] ExternalError),
     #[error("cannot create a signing request: {0}")]
     Request(#[from] rcgen::Error),
-    #[error("lego timed out after {}s", TIMEOUT.as_secs())]
-    Timeout,
     #[error("lego failed: {0}")]
     Failed(String),
 }
@@ -72,7 +69,7 @@ impl Lego {
         let request = parameters.serialize_request(&key)?.pem()?;
         fs::write(directory.join("request.pem"), request).await?;
 
-        timeout(TIMEOUT, run(context, wanted, dns, &directory)).await.map_err(|_| LegoError::Timeout)??;
+        run(context, wanted, dns, &directory).await?;
         Ok(format!("{}\n{}", read_chain(&certificates).await?.trim_end(), key.serialize_pem()))
     }
 }
@@ -100,7 +97,7 @@ async fn run(
     options.extend(dns.resolvers.iter().map(|resolver| format!("--dns.resolvers={resolver}")));
 
     // Version 5 moved the options behind the subcommand. Debian's build does not know its version.
-    let help = command(directory).arg("--help").output().await.map_err(LegoError::Spawn)?;
+    let help = Run::new(command(directory).arg("--help"), SHORT).output_async().await.map_err(LegoError::Spawn)?;
     let mut lego = command(directory);
     if String::from_utf8_lossy(&help.stdout).contains("--accept-tos") {
         lego.args(options).arg("run");
@@ -112,7 +109,8 @@ async fn run(
     if wanted.team.is_some() {
         lego.env("LEGO_DISABLE_CNAME_SUPPORT", "true");
     }
-    let output = lego.output().await.map_err(LegoError::Spawn)?;
+    let output =
+        Run::new(&mut lego, TIMEOUT).output_async().await.map_err(|error| LegoError::Failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
@@ -124,7 +122,7 @@ async fn run(
 fn command(directory: &Path) -> Command {
     let mut command = Command::new("lego");
     command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-    command.current_dir(directory).stdin(Stdio::null()).kill_on_drop(true);
+    command.current_dir(directory);
     command
 }
 

@@ -1,6 +1,8 @@
 //! The secret that holds one certificate and the state of its orders.
 
+use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use icefield_api::{Line, SecretValue};
 use icefield_cluster::state::{SecretId, SecretStep};
@@ -14,8 +16,7 @@ use crate::context::{Context, set_own_secret};
 use crate::error::ApiError;
 
 /// The first retry delay. It doubles, which stays within Let's Encrypt's limit: five failures, and then one in twelve minutes.
-const MIN_BACKOFF: Millis = Millis::new(60_000);
-const MAX_BACKOFF: Millis = Millis::new(4 * 3_600_000);
+const BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_hours(4));
 
 /// The content of a certificate's secret. Agents read it as an [`AcmeHost`].
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -72,7 +73,7 @@ impl Issuance {
 
 impl OrderFailure {
     pub(super) fn backoff(&self) -> Millis {
-        (MIN_BACKOFF * (1_u64 << self.retries.min(16))).min(MAX_BACKOFF)
+        BACKOFF.exact_delay(self.retries).into()
     }
 
     /// Returns the reason for operators.

@@ -1,3 +1,4 @@
+use icefield_fs::RESERVED_BYTES;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,8 +18,6 @@ use crate::context::{Context, credentials};
 
 /// The interval between two checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The disk space that restic must leave free, in bytes.
-pub(super) const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Takes and tests backups whenever this server is the leader, until cancelled. `data` is the server's directory.
 #[tracing::instrument(name = "cluster_backup", skip_all)]
@@ -133,7 +132,7 @@ async fn verify(
     let data = Scratch::clear(scratch.join("restored"));
     let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.0.clone())?);
     // A package exists twice while it is imported.
-    let needed = 2 * snapshot.bytes + DISK_RESERVE_BYTES;
+    let needed = 2 * snapshot.bytes + RESERVED_BYTES;
     if disk.free()? < needed {
         return Err(ClusterBackupError::NoSpace(needed));
     }

@@ -1,5 +1,6 @@
 //! Deletes the expired snapshots of volumes. Only the leader does, because nodes can only append.
 
+use icefield_fs::RESERVED_BYTES;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
-use super::leader::DISK_RESERVE_BYTES;
 use super::{Scratch, Targets, remove};
 use crate::context::Context;
 
@@ -165,7 +165,7 @@ async fn serve(
 async fn until_interrupted(context: &Context, task: BackupTaskId, scratch: &Path) -> BackupFailure {
     let disk = DirectoryDisk::open(scratch.to_owned());
     while is_leader(context) && context.group.state().await.awaits_retention(task) {
-        if disk.as_ref().is_ok_and(|disk| disk.free().is_ok_and(|free| free < DISK_RESERVE_BYTES)) {
+        if disk.as_ref().is_ok_and(|disk| disk.free().is_ok_and(|free| free < RESERVED_BYTES)) {
             return BackupFailure::new(BackupCause::DiskFull, "the leader's disk has no space for restic's cache");
         }
         sleep(POLL_INTERVAL).await;

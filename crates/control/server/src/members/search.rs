@@ -1,3 +1,4 @@
+use icefield_backoff::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,20 +27,20 @@ impl<A: ServerDiscovery> Search<A> {
     /// The time without a leader after which the others are asked. A normal election takes less.
     const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
     /// The maximum backoff between discovery rounds.
-    const MAX_BACKOFF: Duration = Duration::from_secs(30);
+    const BACKOFF: Backoff = Backoff::new(Self::LEADERLESS_TIMEOUT, Duration::from_secs(30));
 
     /// Runs peer discovery whenever this server is isolated, until cancelled.
     #[tracing::instrument(name = "peer_discovery", skip_all)]
     pub async fn run(self) {
         let mut leader = self.group.leader();
-        let mut delay = Self::LEADERLESS_TIMEOUT;
+        let mut retries = 0;
         let mut was_in_group = false;
         loop {
             was_in_group |= self.group.is_member();
-            match timeout(delay, leader.changed()).await {
+            match timeout(Self::BACKOFF.exact_delay(retries), leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.set_unreachable(Vec::new());
-                    delay = Self::LEADERLESS_TIMEOUT;
+                    retries = 0;
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_isolated() => {
@@ -47,9 +48,9 @@ impl<A: ServerDiscovery> Search<A> {
                     if !was_in_group {
                         self.query_configured().await;
                     }
-                    delay = (delay * 2).min(Self::MAX_BACKOFF);
+                    retries += 1;
                 }
-                Err(_) => delay = Self::LEADERLESS_TIMEOUT,
+                Err(_) => retries = 0,
             }
         }
     }

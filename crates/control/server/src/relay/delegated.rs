@@ -3,7 +3,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use icefield_api::{Alive, HeartbeatReply, LivenessReport, NodeMessage, NodeResponse, RelayResponse, WatchedNode};
-use icefield_client::jitter;
+use icefield_backoff::jitter;
 use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
 use icefield_spec::{Millis, Name};

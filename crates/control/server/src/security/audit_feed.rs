@@ -1,3 +1,4 @@
+use icefield_backoff::Backoff;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ const BATCH: u64 = 256 << 10;
 
 impl AuditFeed {
     /// The minimum and maximum backoff for retrying a failed batch.
-    const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+    const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
     /// Creates a feed from the audit file `file` to `sink`.
     pub(crate) fn new(file: PathBuf, sink: AuditSink) -> Self {
@@ -60,16 +61,16 @@ impl AuditFeed {
     pub(crate) async fn run(self, mut written: watch::Receiver<u64>) {
         let known = std::fs::read(&self.position_file).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let mut position: FeedPosition = known.unwrap_or_default();
-        let mut backoff = Self::BACKOFF.0;
+        let mut retries = 0;
         loop {
             written.borrow_and_update();
             match self.step(position).await {
                 Ok(Some(end)) => {
-                    if backoff > Self::BACKOFF.0 {
+                    if retries > 0 {
                         tracing::info!(sink = %self.sink, "audit log export has recovered");
                     }
                     position = end;
-                    backoff = Self::BACKOFF.0;
+                    retries = 0;
                 }
                 Ok(None) => {
                     if written.changed().await.is_err() {
@@ -77,11 +78,11 @@ impl AuditFeed {
                     }
                 }
                 Err(reason) => {
-                    if backoff == Self::BACKOFF.0 {
+                    if retries == 0 {
                         tracing::warn!(sink = %self.sink, %reason, "cannot export the audit log; retrying");
                     }
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(Self::BACKOFF.1);
+                    tokio::time::sleep(Self::BACKOFF.delay(retries)).await;
+                    retries += 1;
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Bounds the images in a Podman storage that only Icefield uses: it keeps the steps of each stack's last build.
 
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, io};
@@ -28,12 +29,13 @@ pub(super) fn retain(stack: &str, steps: &BTreeSet<String>) -> io::Result<()> {
             false => kept.extend(serde_json::from_slice::<Vec<String>>(&fs::read(record.path())?).unwrap_or_default()),
         }
     }
-    let listed = Command::new("podman").args(["images", "--quiet", "--filter=dangling=true"]).output()?;
+    let listed =
+        Run::new(Command::new("podman").args(["images", "--quiet", "--filter=dangling=true"]), SHORT).output()?;
     let listed = String::from_utf8_lossy(&listed.stdout);
     let unused: Vec<&str> = listed.lines().filter(|id| !kept.iter().any(|step| id.starts_with(step))).collect();
     if !unused.is_empty() {
         // This also removes their parents, up to those that other images have too.
-        Command::new("podman").args(["rmi", "--ignore"]).args(unused).output()?;
+        Run::new(Command::new("podman").args(["rmi", "--ignore"]).args(unused), SHORT).output()?;
     }
     Ok(())
 }

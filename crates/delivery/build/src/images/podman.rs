@@ -1,13 +1,10 @@
 //! Builds images with the user's Podman, and imports its `localhost/…` images.
 
+use icefield_process::{Run, SHORT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
-use std::sync::mpsc::RecvTimeoutError;
-use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use icefield_command::CommandError;
@@ -140,7 +137,7 @@ pub(super) fn read(dockerfile: &Dockerfile, project: &Path) -> io::Result<(Optio
 fn check_version(dockerfile: &str) -> io::Result<()> {
     let Some((needed, feature)) = newest_feature(dockerfile) else { return Ok(()) };
     // Without Podman, the build says what to install.
-    let Ok(output) = Command::new("podman").arg("--version").output() else { return Ok(()) };
+    let Ok(output) = Run::new(Command::new("podman").arg("--version"), SHORT).output() else { return Ok(()) };
     let output = String::from_utf8_lossy(&output.stdout);
     let found = output.split_whitespace().last().unwrap_or_default();
     if found.split('.').map_while(|part| part.parse::<u32>().ok()).ge(needed) {
@@ -187,7 +184,8 @@ fn cached_architecture(name: &str) -> Option<String> {
 
 fn inspect(image: &str, template: &str) -> Option<String> {
     let inspect = ["image", "inspect", "--format", template, image];
-    let output = Command::new("podman").args(inspect).output().ok().filter(|output| output.status.success())?;
+    let output =
+        Run::new(Command::new("podman").args(inspect), SHORT).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -237,49 +235,28 @@ fn diff_ids(id: &str) -> Vec<String> {
 
 /// Runs Podman, and returns the last line of output. Errors include the tail of the output.
 fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> {
-    let (output, input) = io::pipe()?;
-    let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
-    // The pipe only reaches EOF once `command` has dropped its write ends too.
-    command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = spawned
-        .map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;
-    let (sender, lines) = mpsc::sync_channel(64);
-    std::thread::spawn(move || {
-        let mut output = BufReader::new(output);
-        let mut line = Vec::new();
-        while output.by_ref().take(4_096).read_until(b'\n', &mut line).is_ok_and(|length| length > 0)
-            && sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()).is_ok()
-        {
-            line.clear();
-        }
-    });
-    let started = Instant::now();
+    let running = Run::new(command, sources.timeout).merge_output().foreground().start();
+    let running = running.map_err(|error| io::Error::other(format!("{error} (Debian: apt install podman)")))?;
     let mut last = VecDeque::new();
-    loop {
-        match lines.recv_timeout(Duration::from_millis(100)) {
-            Ok(line) => {
-                let line = secrets::redact(line, sources.secrets);
-                sources.steps.borrow_mut().extend(build_cache::step_in(&line).map(str::to_owned));
-                // Podman writes a line with a hash for each step and each layer.
-                if !line.starts_with("--> ") && !line.starts_with("Copying ") {
-                    sources.listener.on_output(&line);
-                    last.push_back(line);
-                    last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
-                }
-            }
-            Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
-            Err(_) => break,
+    let on_line = |line: String| {
+        let line = secrets::redact(line.trim_end().to_owned(), sources.secrets);
+        sources.steps.borrow_mut().extend(build_cache::step_in(&line).map(str::to_owned));
+        // Podman writes a line with a hash for each step and each layer.
+        if !line.starts_with("--> ") && !line.starts_with("Copying ") {
+            sources.listener.on_output(&line);
+            last.push_back(line);
+            last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
         }
-        if started.elapsed() > sources.timeout || sources.listener.stop().load(Ordering::Relaxed) {
-            let _ = child.kill();
-            last.push_back("the build was terminated; raise --build-timeout if it needs more time".into());
-            break;
-        }
+    };
+    let may_go_on = || {
+        if sources.listener.stop().load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+    };
+    match running.follow(on_line, may_go_on) {
+        Ok(output) if output.status.success() => return Ok(last.pop_back().unwrap_or_default()),
+        Ok(_) => {}
+        Err(_) => last.push_back("the build was terminated; raise --build-timeout if it needs more time".into()),
     }
-    match child.wait()?.success() {
-        true => Ok(last.pop_back().unwrap_or_default()),
-        false => Err(io::Error::other(Vec::from(last).join("\n"))),
-    }
+    Err(io::Error::other(Vec::from(last).join("\n")))
 }
 
 /// Lists the non-hidden entries under `top`, breadth first.

@@ -281,8 +281,7 @@ impl Directory {
 
     /// Returns the number of free bytes on the disk.
     pub(crate) fn free_disk_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.path)?;
-        Ok(disk.f_bavail * disk.f_frsize)
+        Ok(icefield_fs::DiskSpace::of(&self.path)?.free)
     }
 
     /// Writes a file atomically and durably.

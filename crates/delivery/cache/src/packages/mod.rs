@@ -10,6 +10,7 @@ mod receive;
 mod unpack;
 mod unpacked;
 
+use icefield_fs::RESERVED_BYTES;
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -32,8 +33,6 @@ use crate::verifier::{FileHashes, NarVerifier};
 
 /// The maximum size of a package, in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 16 << 30;
-/// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
-const DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// The maximum number of files, directories and symlinks in a package.
 const MAX_ENTRIES: usize = 250_000;
 
@@ -101,7 +100,7 @@ impl Packages {
     /// # Errors
     /// The package cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
-        let options = FetchOptions { packages: true, max_concurrent: 1, reserve: DISK_RESERVE_BYTES };
+        let options = FetchOptions { packages: true, max_concurrent: 1, reserve: RESERVED_BYTES };
         let fetcher = Fetcher::new(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }

@@ -1,3 +1,4 @@
+use icefield_fs::RESERVED_BYTES;
 use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File};
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use icefield_fs::remove_tree;
 
-use super::{DISK_RESERVE_BYTES, MAX_PACKAGE_SIZE, Packages, info};
+use super::{MAX_PACKAGE_SIZE, Packages, info};
 use crate::compression::Compression;
 use crate::store_path::StorePath;
 use crate::verifier::NarVerifier;
@@ -59,7 +60,7 @@ pub enum ReceiveError {
     HashMismatch(String),
     /// There is not enough disk space.
     #[error(
-        "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {DISK_RESERVE_BYTES} are reserved"
+        "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVED_BYTES} are reserved"
     )]
     Full {
         /// The size of the package.
@@ -115,7 +116,7 @@ impl Packages {
         }
         // Other packages may have taken the space since the first part.
         let free = self.directory.free_disk_bytes()?;
-        if free < (size - here).saturating_add(DISK_RESERVE_BYTES) {
+        if free < (size - here).saturating_add(RESERVED_BYTES) {
             return Err(ReceiveError::Full { size, free });
         }
         let mut file = File::options().create(true).read(true).append(true).open(&name)?;

@@ -1,13 +1,13 @@
+use icefield_process::Run;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::process::Command;
+use std::process::Command;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::compression::Compression;
@@ -130,9 +130,10 @@ impl Nix {
             command.args(["--store", store]);
         }
         command.args(paths.iter().map(|path| dir.join(path)));
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        let output =
-            tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::TimedOut)??;
+        let output = match Run::new(&mut command, QUERY_TIMEOUT).output_async().await {
+            Err(error) if error.kind() == std::io::ErrorKind::TimedOut => return Err(QueryError::TimedOut),
+            output => output?,
+        };
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(QueryError::Failed(stderr.trim().chars().take(2000).collect()));

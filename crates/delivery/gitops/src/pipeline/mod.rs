@@ -10,6 +10,7 @@ mod sync;
 mod urls;
 mod worker;
 
+use icefield_process::{Run, SHORT};
 use std::path::Path;
 use std::process::Command;
 
@@ -53,7 +54,7 @@ struct Pipeline<'a> {
 /// Checks that the tools every push needs are installed.
 pub fn check_tools() -> Result<(), CommandError> {
     for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
-        if Command::new(program).arg("--version").output().is_err() {
+        if Run::new(Command::new(program).arg("--version"), SHORT).output().is_err() {
             return Err(CommandError::new(format!("{program} is required for pushes, but is not installed"))
                 .hint(format!("Debian: apt install {package}")));
         }

@@ -2,6 +2,7 @@
 //!
 //! `slirp4netns` parses the build's packets, so under a root endpoint it has a UID of its own. That user owns the namespace.
 
+use icefield_process::{Run, SHORT};
 use std::ffi::OsStr;
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
@@ -54,10 +55,11 @@ impl BuildNetwork {
             nodes.all.extend(Netlink::open()?.ipv4_addresses()?.into_iter().map(IpAddr::V4));
         }
         let search_path = [search_path, "/usr/sbin:/sbin".as_ref()].join(":".as_ref());
-        let mut nft = self.command("nft").args(["-f", "-"]).env("PATH", search_path).stdin(Stdio::piped()).spawn()?;
-        let written = nft.stdin.take().map(|mut input| input.write_all(build_rules(&access, RESOLVER).as_bytes()));
-        let status = nft.wait()?;
-        if status.success() { written.unwrap_or(Ok(())) } else { Err(io::Error::other(status.to_string())) }
+        let rules = build_rules(&access, RESOLVER);
+        Run::new(self.command("nft").args(["-f", "-"]).env("PATH", search_path), SHORT)
+            .input(rules.as_bytes())
+            .stdout_text()
+            .map(drop)
     }
 
     fn connect(&self, search_path: &OsStr) -> io::Result<(KillOnDrop, io::PipeWriter)> {

@@ -21,7 +21,7 @@ const INTERVAL: i64 = 50;
 /// The host's minimum free memory and disk space, in bytes; below it, builds are killed. This also catches a build that hides its usage in
 /// a tmpfs or in deleted files.
 const MEMORY_RESERVE: u64 = 128 << 20;
-const DISK_RESERVE: u64 = 512 << 20;
+const DISK_RESERVE: u64 = 2 * icefield_fs::RESERVED_BYTES;
 
 pub(super) struct Watchdog<'a> {
     sandbox: &'a Sandbox<'a>,
@@ -143,5 +143,5 @@ impl<'a> Watchdog<'a> {
 
 /// True if the disk of `directory` has so little space that builds must stop.
 pub(crate) fn is_disk_low(directory: &Path) -> bool {
-    rustix::fs::statvfs(directory).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < DISK_RESERVE)
+    icefield_fs::DiskSpace::of(directory).is_ok_and(|disk| disk.free < DISK_RESERVE)
 }

@@ -1,5 +1,6 @@
 //! The expressions for NixOS systems: containers, guests, bases and images.
 
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
@@ -31,7 +32,7 @@ const EMBEDDED_MODULES: [(&str, &str); 10] = shipped![
 
 /// Returns the version of an `icefield` binary. One that cannot run here is taken to be of this release.
 fn version_of(program: &std::path::Path) -> String {
-    let output = std::process::Command::new(program).arg("--version").output();
+    let output = Run::new(std::process::Command::new(program).arg("--version"), SHORT).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     let version = text.strip_prefix("icefield ").and_then(|rest| rest.split_whitespace().next());
     version.unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use icefield_spec::Bytes;
 use landlock::{
@@ -19,8 +19,8 @@ pub(crate) fn total_memory() -> Option<u64> {
 }
 
 /// Returns the memory usage of a process, including swap.
-pub(crate) fn memory_of(child: &Child) -> Option<Bytes> {
-    let status = Process::new(child.id().cast_signed()).and_then(|process| process.status()).ok()?;
+pub(crate) fn memory_of(pid: rustix::process::Pid) -> Option<Bytes> {
+    let status = Process::new(pid.as_raw_pid()).and_then(|process| process.status()).ok()?;
     Some(Bytes::new((status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0)) << 10))
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use icefield_spec::Bytes;
 
@@ -10,7 +10,7 @@ pub(crate) const fn total_memory() -> Option<u64> {
     None
 }
 
-pub(crate) const fn memory_of(_: &Child) -> Option<Bytes> {
+pub(crate) const fn memory_of(_: rustix::process::Pid) -> Option<Bytes> {
     None
 }
 

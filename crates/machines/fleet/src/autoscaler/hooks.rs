@@ -1,5 +1,6 @@
 //! Runs the user's start and stop commands in the background, so that a slow one delays no other machine.
 
+use icefield_process::Run;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -7,8 +8,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use icefield_spec::Name;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::Command;
+use std::process::Command;
 use tokio::task::JoinSet;
 
 use super::decide::{Hook, TIMEOUT};
@@ -24,8 +24,8 @@ pub(super) struct Hooks {
 impl Hooks {
     pub(super) fn start(&mut self, script: &str, node: Name, join_token: &str) {
         let mut command = shell(script, &node);
-        command.env("ICEFIELD_JOIN_TOKEN", join_token).stdin(Stdio::null());
-        self.spawn(Hook::Start, node, run(command));
+        command.env("ICEFIELD_JOIN_TOKEN", join_token);
+        self.spawn(Hook::Start, node, run(command, Stdio::null()));
     }
 
     /// Runs the stop command, which fails while an earlier one still holds `lock_file`.
@@ -33,12 +33,11 @@ impl Hooks {
     /// A stop command can outlive a killed autoscaler, and would power off the next machine of that name. It inherits the lock as its
     /// stdin, so no later attempt succeeds, and frees the name, before it has exited.
     pub(super) fn stop(&mut self, script: &str, node: Name, lock_file: PathBuf) {
-        let mut command = shell(script, &node);
+        let command = shell(script, &node);
         self.spawn(Hook::Stop, node, async move {
             let lock = File::options().read(true).append(true).create(true).open(&lock_file)?;
             lock.try_lock().map_err(|_| io::Error::other("an earlier stop command is still running"))?;
-            command.stdin(lock);
-            run(command).await?;
+            run(command, lock.into()).await?;
             fs::remove_file(lock_file)
         });
     }
@@ -61,20 +60,13 @@ impl Hooks {
 
 fn shell(script: &str, node: &Name) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", script]).env("ICEFIELD_NODE", node.as_str()).process_group(0).kill_on_drop(true);
+    command.args(["-c", script]).env("ICEFIELD_NODE", node.as_str());
     command
 }
 
-async fn run(mut command: Command) -> io::Result<()> {
-    let mut child = command.spawn()?;
-    let Ok(status) = tokio::time::timeout(TIMEOUT.duration(), child.wait()).await else {
-        // The process that hangs is usually a child of the shell.
-        if let Some(group) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-            kill_process_group(group, Signal::KILL)?;
-        }
-        return Err(io::Error::other(format!("the command timed out after {TIMEOUT}")));
-    };
-    let status = status?;
+async fn run(mut command: Command, stdin: Stdio) -> io::Result<()> {
+    let run = Run::new(&mut command, TIMEOUT.duration()).stdin(stdin).stdout(Stdio::inherit()).stderr(Stdio::inherit());
+    let status = run.output_async().await?.status;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
 }
 

@@ -16,13 +16,13 @@ const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 /// Gathers the machine's facts. `data` is the agent's data directory.
 pub(super) fn gather(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     let memory = Meminfo::current().map_err(io::Error::other).context("measure the memory")?.mem_total;
-    let disk = rustix::fs::statvfs(data).context("measure the disk")?;
+    let disk = icefield_fs::DiskSpace::of(data).context("measure the disk")?;
     let number = |wide: u64| u32::try_from(wide).unwrap_or(u32::MAX);
     let metadata = read_small(Path::new(INSTANCE_DATA), 4 << 20).ok().flatten();
     Ok(MachineFacts {
         cores: number(std::thread::available_parallelism().map_or(1, usize::from) as u64),
         memory_mib: number(nominal_memory(memory >> 20)),
-        disk_gib: number(disk.f_blocks.saturating_mul(disk.f_frsize).div_ceil(1 << 30)),
+        disk_gib: number(disk.size.div_ceil(1 << 30)),
         zone: metadata.and_then(|json| zone(&json)).or_else(|| seed.zone.clone()),
     })
 }

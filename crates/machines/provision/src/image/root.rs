@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Format;
 use crate::install::Unit;
-use crate::system::{Context as _, run};
+use crate::system::{Context as _, run_within};
 
 /// The script that turns the inputs into an image.
 const ASSEMBLE_SCRIPT: &str = include_str!("assemble.sh");
@@ -56,14 +56,12 @@ impl RootImage<'_> {
             fs::create_dir_all(path.parent().unwrap_or(work))?;
             fs::write(path, text)?;
         }
-        let mut command = Command::new("timeout");
-        // Without --foreground, Ctrl-C would not reach the script.
-        command.arg("--foreground").arg(timeout.as_secs().max(1).to_string());
-        command.args(["sh", "assemble.sh", self.format.name, self.format.disk.unwrap_or_default()]).current_dir(work);
+        let mut command = Command::new("sh");
+        command.args(["assemble.sh", self.format.name, self.format.disk.unwrap_or_default()]).current_dir(work);
         for path in [self.root, self.program, out] {
             command.arg(std::path::absolute(path)?);
         }
-        run(&mut command).map(drop)
+        run_within(&mut command, Stdio::null(), timeout).map(drop)
     }
 }
 

@@ -100,7 +100,7 @@ impl Shell {
                 command.args(["--", &target.host, "sh", "-c", &quoted(&as_root)]);
             }
         }
-        run_within(&mut command, input, timeout)
+        run_within(&mut command, input, timeout.unwrap_or(icefield_process::UNLIMITED))
     }
 }
 

@@ -1,13 +1,14 @@
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
-use std::io::{self, Seek as _, Write as _};
+use std::io::{self};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use icefield_spec::Name;
 use serde_json::Value;
 
-use crate::system::{Context as _, run, run_with};
+use crate::system::run;
 
 /// The `kubectl` binary with the kubeconfig of one cluster. The user's current context is never used: it may be another cluster.
 #[derive(Debug, Clone)]
@@ -30,14 +31,7 @@ impl Kubectl {
     pub fn nodes(&self) -> io::Result<BTreeMap<String, bool>> {
         const COLUMNS: &str =
             r#"jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
-        let output = self.command(&["get", "nodes", "--output", COLUMNS]).stdin(Stdio::null()).output();
-        let output = output.context("start kubectl")?;
-        if !output.status.success() {
-            return Err(io::Error::other(
-                String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned(),
-            ));
-        }
-        let text = String::from_utf8_lossy(&output.stdout);
+        let text = Run::new(&mut self.command(&["get", "nodes", "--output", COLUMNS]), SHORT).stdout_text()?;
         let nodes = text.lines().filter_map(|line| line.split_once(' '));
         Ok(nodes.map(|(name, ready)| (name.to_owned(), ready != "Unknown")).collect())
     }
@@ -75,9 +69,9 @@ impl Kubectl {
     }
 
     pub(super) fn create(&self, object: &Value) -> io::Result<()> {
-        let mut input = tempfile::tempfile()?;
-        input.write_all(object.to_string().as_bytes())?;
-        input.rewind()?;
-        run_with(&mut self.command(&["create", "--filename", "-"]), input.into()).map(drop)
+        Run::new(&mut self.command(&["create", "--filename", "-"]), SHORT)
+            .input(object.to_string().as_bytes())
+            .stdout_text()
+            .map(drop)
     }
 }

@@ -9,7 +9,6 @@ use icefield_fs::write_private;
 
 use super::{LocalMachine, SeedForm};
 use crate::seed::{CREDENTIAL, SeedDirectory};
-use crate::system::run;
 
 const PROGRAM: &str = "qemu-system-x86_64";
 pub(super) const DISK: &str = "disk.qcow2";
@@ -22,7 +21,9 @@ const SEED_FILE_NAME: &str = "seed";
 pub fn has_kvm() -> bool {
     // Without a disk, the firmware reboots at once, and QEMU exits.
     let options = ["-accel", "kvm", "-nodefaults", "-display", "none", "-no-reboot", "-boot", "reboot-timeout=0"];
-    run(Command::new("timeout").args(["3", PROGRAM]).args(options)).is_ok()
+    icefield_process::Run::new(Command::new(PROGRAM).args(options), std::time::Duration::from_secs(3))
+        .stdout_text()
+        .is_ok()
 }
 
 /// Returns the command for a machine whose second interface is the tap device `port`.

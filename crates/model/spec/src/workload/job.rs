@@ -1,3 +1,4 @@
+use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
@@ -105,8 +106,9 @@ impl Job {
 
     /// Returns the delay before the next attempt after `failures` failed attempts of a run.
     pub fn backoff_after(&self, failures: u32) -> Millis {
-        let factor = 1_u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX);
-        Millis::new(self.backoff.get().saturating_mul(factor)).min(Self::MAX_BACKOFF)
+        Backoff::new(self.backoff.duration(), Self::MAX_BACKOFF.duration())
+            .exact_delay(failures.saturating_sub(1))
+            .into()
     }
 }
 

@@ -1,3 +1,4 @@
+use icefield_backoff::Backoff;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +58,9 @@ impl RestartPolicy {
             return Millis::default();
         }
         let doublings = failures.saturating_sub(1 + u32::from(is_free));
-        let factor = 1_u64.checked_shl(doublings).unwrap_or(u64::MAX);
-        (self.backoff * factor).min(self.max_backoff.max(self.backoff))
+        Backoff::new(self.backoff.duration(), self.max_backoff.max(self.backoff).duration())
+            .exact_delay(doublings)
+            .into()
     }
 
     /// True if a replica stays down after this number of consecutive failures.

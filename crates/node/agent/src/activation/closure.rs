@@ -1,9 +1,9 @@
+use icefield_process::Run;
 use std::collections::BTreeMap;
-use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_spec::StorePath;
-use tokio::process::Command;
+use std::process::Command;
 
 use super::host::SystemConfig;
 
@@ -20,13 +20,7 @@ pub(crate) async fn closure(config: &SystemConfig, system: &StorePath) -> Option
 }
 
 async fn query(config: &SystemConfig, arguments: &[&str]) -> Option<String> {
-    let output = Command::new("nix-store")
-        .args(arguments)
-        .env_clear()
-        .envs(&config.environment)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let output = tokio::time::timeout(QUERY_TIMEOUT, output).await.ok()?.ok()?;
-    if output.status.success() { String::from_utf8(output.stdout).ok() } else { None }
+    let mut command = Command::new("nix-store");
+    command.args(arguments).env_clear().envs(&config.environment);
+    Run::new(&mut command, QUERY_TIMEOUT).stdout_text_async().await.ok()
 }

@@ -1,19 +1,18 @@
+use icefield_process::Run;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Output, Stdio};
+use std::process::{ExitStatus, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
 use icefield_runtime::data::trash::delete_or_warn;
-use icefield_runtime::process::signal_pgid;
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{BootSettings, StorePath, Timestamp};
-use rustix::process::{Pid, Signal};
-use tokio::process::Command;
+use std::process::Command;
 
 use super::attempt::{MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;
@@ -239,7 +238,7 @@ impl Host {
                 let input = if self.config.switch.is_empty() { &self.input } else { &self.detached_input };
                 let unwritable = |source| HostError::Unwritable { path: log.clone(), source };
                 let file = File::create(&log).map_err(unwritable)?;
-                let to = (file.try_clone().map_err(unwritable)?.into(), file.into());
+                let to = Some((file.try_clone().map_err(unwritable)?, file));
                 let ended = self.output(&command, input, to, limit).await.map_err(|error| match error {
                     HostError::TimedOut { limit, .. } => HostError::TimedOut { program: name_of(&switch), limit },
                     error => error,
@@ -259,45 +258,36 @@ impl Host {
 
     /// Runs a command and returns its output. Its process group is killed after the timeout `limit`.
     pub(super) async fn run(&self, command: &[String], limit: Duration) -> Result<String, HostError> {
-        let output = self.output(command, &self.input, (Stdio::piped(), Stdio::piped()), limit).await?;
+        let output = self.output(command, &self.input, None, limit).await?;
         check_status(command, output.status, &output.stderr)?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs a command with the file `input` as its stdin. `to` is its stdout and its stderr.
+    /// Runs a command with the file `input` as its stdin. `to` is its stdout and its stderr; without it, they are captured.
     async fn output(
         &self,
         command: &[String],
         input: &Path,
-        to: (Stdio, Stdio),
+        to: Option<(File, File)>,
         limit: Duration,
     ) -> Result<Output, HostError> {
         let (program, arguments) = command.split_first().ok_or(HostError::NoCommand)?;
         let failed = |source: io::Error| match source.kind() {
             io::ErrorKind::NotFound => HostError::ExecutableNotFound(name_of(command)),
+            io::ErrorKind::TimedOut => {
+                orphans::kill_all(input);
+                HostError::TimedOut { program: name_of(command), limit }
+            }
             _ => HostError::Spawn { program: name_of(command), source },
         };
-        let child = Command::new(program)
-            .args(arguments)
-            .env_clear()
-            .envs(&self.config.environment)
-            .stdin(Stdio::from(File::open(input).map_err(failed)?))
-            .stdout(to.0)
-            .stderr(to.1)
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(failed)?;
-        let group = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        let Ok(output) = tokio::time::timeout(limit, child.wait_with_output()).await else {
-            if let Some(group) = group {
-                // The child has not been reaped, so its PID cannot have been reused.
-                signal_pgid(group, Signal::KILL);
-            }
-            orphans::kill_all(input);
-            return Err(HostError::TimedOut { program: name_of(command), limit });
+        let mut process = Command::new(program);
+        process.args(arguments).env_clear().envs(&self.config.environment);
+        let run = Run::new(&mut process, limit).stdin(File::open(input).map_err(failed)?);
+        let run = match to {
+            Some((stdout, stderr)) => run.stdout(stdout).stderr(stderr),
+            None => run,
         };
-        output.map_err(failed)
+        run.output_async().await.map_err(failed)
     }
 }
 

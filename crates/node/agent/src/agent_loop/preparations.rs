@@ -1,6 +1,7 @@
 //! Has drivers prepare units, for example by unpacking an image. Replicas wait for this as they do for closures, so the previous revision
 //! keeps running meanwhile.
 
+use icefield_backoff::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 use super::{AgentEvent, Tasks};
 
 /// The initial and maximum backoff. An attempt can cost minutes of disk I/O.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
 /// The result of preparing the unit with this revision.
 pub(crate) struct PreparedUnit {
@@ -57,7 +58,7 @@ impl Preparations {
             state.is_running = true;
             let delay = match state.failures {
                 0 => Duration::ZERO,
-                failures => RETRY_BACKOFF.0.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_BACKOFF.1),
+                failures => RETRY_BACKOFF.delay(failures - 1),
             };
             let revision = *revision;
             let unit = Arc::clone(&planned.unit);

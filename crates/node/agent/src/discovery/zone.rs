@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use icefield_api::operations::WatchEndpoints;
 use icefield_api::{EndpointUpdate, EndpointWatch, Endpoints};
-use icefield_client::jitter;
+use icefield_backoff::jitter;
 use icefield_dns::Zone;
 use icefield_plan::Endpoint;
 use icefield_runtime::data::DataDir;

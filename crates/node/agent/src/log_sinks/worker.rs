@@ -1,5 +1,5 @@
+use icefield_backoff::Backoff;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -88,7 +88,10 @@ impl Worker {
                         tracing::warn!(throttled = true, sink = %self.name, "cannot send logs; retrying: {reason}");
                         status.set_failure(Some(reason));
                     }
-                    backoff_after(failures).max(delay.unwrap_or_default()).min(Self::MAX_BACKOFF)
+                    Backoff::new(Self::INTERVAL, Self::MAX_BACKOFF)
+                        .delay(failures)
+                        .max(delay.unwrap_or_default())
+                        .min(Self::MAX_BACKOFF)
                 }
             };
             if let Some(status) = status.take_update(Instant::now()) {
@@ -139,11 +142,4 @@ impl Worker {
     fn report(&self, status: LogSinkFailure, is_drained: bool) {
         self.events.send(SinkReport { status, is_drained });
     }
-}
-
-/// Returns the backoff after `failures` consecutive failures. Jitter avoids a thundering herd of nodes.
-fn backoff_after(failures: u32) -> Duration {
-    let max_length = Worker::INTERVAL.saturating_mul(1 << failures.min(6)).min(Worker::MAX_BACKOFF);
-    let random = RandomState::new().build_hasher().finish() % 1_000;
-    max_length / 2 + max_length / 2 * u32::try_from(random).unwrap_or_default() / 1_000
 }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use icefield_api::operations::SendSample;
 use icefield_api::{NodeSample, SampleResponse, ServiceSample};
+use icefield_fs::DiskSpace;
 use icefield_openmetrics::summary::{Totals, add_sample};
 use icefield_plan::ReplicaId;
 use icefield_runtime::launch::LaunchSpec;
 use icefield_runtime::time::unix_time;
 use icefield_spec::{Flow, GatewayReport, Mesh, MetricsEndpoint};
-use rustix::fs::statvfs;
 use tokio::task::JoinSet;
 
 use super::scrape::{ScrapeError, scrape};
@@ -77,10 +77,9 @@ pub(crate) async fn send_samples(collector: Arc<MetricsCollector>, servers: Serv
         // Reuse a measurement that a scrape has taken since the last sample, unless the two are too close to compute a rate.
         let max_age = delay.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
-            let disk = statvfs(own.dirs.root()).ok().and_then(|disk| {
-                let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
-                Some(used / (used + disk.f_bavail as f32)).filter(|share| share.is_finite())
-            });
+            let disk =
+                DiskSpace::of(own.dirs.root()).ok().map(|disk| disk.used as f32 / (disk.used + disk.free) as f32);
+            let disk = disk.filter(|share| share.is_finite());
             let path = peer.as_deref().and_then(round_trips::measure);
             let running = own.runs.measure(&own.dirs, max_age);
             let hardware = super::hardware::read(Path::new("/sys"));
@@ -117,7 +116,7 @@ pub(crate) async fn send_samples(collector: Arc<MetricsCollector>, servers: Serv
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot send a metrics sample");
-                delay = icefield_client::jitter(servers.scale_interval(RETRY_DELAY));
+                delay = icefield_backoff::jitter(servers.scale_interval(RETRY_DELAY));
             }
         }
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::VolumeCounters;
+use icefield_fs::DiskSpace;
 use icefield_fs::untrusted::disk_usage;
 use icefield_spec::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use rustix::fs::statvfs;
 
 use crate::volumes::MEASURE_TIMEOUT;
 
@@ -54,11 +54,11 @@ impl VolumeUsage {
 
 fn measure(directory: &Path, size: Option<Bytes>) -> Option<VolumeCounters> {
     // A volume that cannot be measured has no sample.
-    let disk = statvfs(directory).ok()?;
+    let disk = DiskSpace::of(directory).ok()?;
     Some(VolumeCounters {
         used: disk_usage(directory, MEASURE_TIMEOUT).ok()?,
-        capacity: size.map_or(disk.f_blocks.saturating_mul(disk.f_frsize), Bytes::get),
-        inodes: disk.f_files,
-        inodes_used: disk.f_files.saturating_sub(disk.f_ffree),
+        capacity: size.map_or(disk.size, Bytes::get),
+        inodes: disk.inodes,
+        inodes_used: disk.inodes.saturating_sub(disk.free_inodes),
     })
 }

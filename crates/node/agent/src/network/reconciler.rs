@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use icefield_client::jitter;
+use icefield_backoff::jitter;
 use icefield_datapath::{DatapathConfig, DatapathReport, DeniedEgress, HostUsers, RunningSandbox};
 use icefield_dns::{Forward, NameTable, Zone};
 use icefield_plan::{NodeNetwork, ReplicaId};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use icefield_api::operations::WatchNetwork;
 use icefield_api::{NetworkUpdate, NetworkWatch};
-use icefield_client::jitter;
+use icefield_backoff::jitter;
 use icefield_plan::NodeNetwork;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::Name;

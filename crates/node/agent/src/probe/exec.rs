@@ -1,3 +1,4 @@
+use icefield_process::{Run, last_line};
 use std::ffi::OsString;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -5,14 +6,9 @@ use std::time::{Duration, Instant};
 use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ProgramSpec};
 use icefield_spec::expand_all;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncReadExt as _;
-use tokio::process::Command;
+use std::process::Command;
 
 use super::CheckFailure;
-
-/// The maximum number of stderr bytes in an error message.
-const MAX_STDERR: usize = 512;
 
 /// The time that the shim gets to kill the processes of a command that timed out.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,56 +40,16 @@ pub(super) async fn run(
     let not_run = |source| CheckFailure::Spawn { program: name.clone(), source };
     let begun = Instant::now();
     // It is not killed with this task: if the agent exits, the shim still has to kill what the command has started.
-    let mut child = Command::new(&words[0])
-        .args(&words[1..])
-        .env_clear()
-        .envs(variables)
-        .current_dir(&program.directory)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()
-        .map_err(not_run)?;
-    let group = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-    let mut output = Vec::new();
-    let mut errors = child.stderr.take();
-    let watched = async {
-        loop {
-            tokio::select! {
-                biased;
-                length = read(errors.as_mut(), &mut output), if errors.is_some() => if length == 0 { errors = None },
-                status = child.wait() => break status,
-            }
-        }
-    };
-    let status = tokio::time::timeout(timeout + CLEANUP_TIMEOUT, watched).await;
-    if status.is_err()
-        && let Some(group) = group
-    {
-        // The child has not been reaped, so its PID cannot have been reused.
-        let _ = kill_process_group(group, Signal::KILL);
-    }
-    match status {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) if begun.elapsed() < timeout => {
-            let output = String::from_utf8_lossy(&output);
-            let last_line = output.trim().lines().next_back().unwrap_or_default().to_owned();
-            Err(CheckFailure::Failed { program: name.clone(), status, output: last_line })
-        }
-        Ok(Err(error)) => Err(not_run(error)),
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).env_clear().envs(variables).current_dir(&program.directory);
+    match Run::new(&mut command, timeout + CLEANUP_TIMEOUT).stdout(Stdio::null()).survive_drop().output_async().await {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) if begun.elapsed() < timeout => Err(CheckFailure::Failed {
+            program: name.clone(),
+            status: output.status,
+            output: last_line(&output.stderr),
+        }),
+        Err(error) if error.kind() != std::io::ErrorKind::TimedOut => Err(not_run(error)),
         _ => Err(CheckFailure::TimedOut { program: name.clone(), limit: timeout }),
     }
-}
-
-/// Reads a chunk of the command's stderr into `output`, which keeps only the newest bytes.
-async fn read(errors: Option<&mut tokio::process::ChildStderr>, output: &mut Vec<u8>) -> usize {
-    let mut buffer = [0; MAX_STDERR];
-    let length = match errors {
-        Some(errors) => errors.read(&mut buffer).await.unwrap_or(0),
-        None => 0,
-    };
-    output.extend_from_slice(&buffer[..length]);
-    output.drain(..output.len().saturating_sub(MAX_STDERR));
-    length
 }

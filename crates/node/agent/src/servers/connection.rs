@@ -1,9 +1,10 @@
+use icefield_backoff::Backoff;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use icefield_client::{Client, jitter};
+use icefield_client::Client;
 use icefield_spec::Name;
 use tokio::sync::watch;
 
@@ -121,15 +122,15 @@ impl Servers {
     /// It waits a few seconds first, to spare a new leader a thundering herd. It also probes the leader, so that no heartbeat is lost to
     /// one that this node cannot reach.
     pub(crate) async fn track_leader(self) {
-        const MOVE_DELAY: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
+        const MOVE_DELAY: Backoff = Backoff::new(Duration::from_secs(8), Duration::from_secs(300));
         const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
         let mut named = self.leader.subscribe();
-        let mut delay = MOVE_DELAY.0;
+        let mut retries = 0;
         loop {
             let leader = named.borrow_and_update().clone();
             let moved = async {
                 let Some(leader) = leader else { return std::future::pending().await };
-                tokio::time::sleep(jitter(delay)).await;
+                tokio::time::sleep(MOVE_DELAY.delay(retries)).await;
                 let client = self.client();
                 let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
@@ -137,9 +138,9 @@ impl Servers {
                 self.current.send_replace(client.starting_with(at));
                 Some(())
             };
-            delay = tokio::select! {
-                moved = moved => if moved.is_some() { MOVE_DELAY.0 } else { (delay * 2).min(MOVE_DELAY.1) },
-                _ = named.changed() => MOVE_DELAY.0,
+            retries = tokio::select! {
+                moved = moved => if moved.is_some() { 0 } else { retries + 1 },
+                _ = named.changed() => 0,
             };
         }
     }
@@ -160,5 +161,5 @@ impl Servers {
 /// seconds.
 pub(crate) fn retry_delay(first: Duration, failures: u32) -> Duration {
     const MAX_DELAY: Duration = Duration::from_secs(2);
-    first.saturating_mul(1 << failures.min(4)).min(MAX_DELAY.max(first))
+    Backoff::new(first, MAX_DELAY.clamp(first, first * 16)).delay(failures)
 }

@@ -1,4 +1,4 @@
-use std::hash::{BuildHasher, RandomState};
+use icefield_backoff::Backoff;
 use std::time::Duration;
 
 use icefield_client::Keyring;
@@ -22,13 +22,14 @@ pub(crate) async fn refresh_server_list(
     servers: Servers,
     mut announced: watch::Receiver<Option<Revision>>,
 ) {
-    let mut delay = INITIAL_JITTER;
+    let mut retries = 0;
     loop {
-        let part = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
+        let part = icefield_backoff::random_fraction();
+        let delay = Backoff::new(INITIAL_JITTER, INTERVAL).exact_delay(retries);
         let is_known =
             announced.borrow_and_update().is_none_or(|announced| announced == Revision::of(&keyring.content().servers));
         if is_known {
-            delay = INITIAL_JITTER;
+            retries = 0;
             tokio::select! {
                 changed = announced.changed() => match changed {
                     Ok(()) => continue,
@@ -40,10 +41,10 @@ pub(crate) async fn refresh_server_list(
             tokio::select! {
                 // A new change resets the backoff.
                 Ok(()) = announced.changed() => {
-                    delay = INITIAL_JITTER;
+                    retries = 0;
                     continue;
                 }
-                () = tokio::time::sleep(servers.scale_interval(delay).mul_f64(part)) => delay = (delay * 2).min(INTERVAL),
+                () = tokio::time::sleep(servers.scale_interval(delay).mul_f64(part)) => retries += 1,
             }
         }
         match keyring.discover(&configured).await {

@@ -9,10 +9,10 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use icefield_api::{ErrorCode, VolumeSize};
+use icefield_fs::DiskSpace;
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{Epoch, VolumeId};
 use icefield_spec::{Bytes, Name};
-use rustix::fs::statvfs;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
@@ -44,10 +44,9 @@ pub(crate) fn peer_routes(holds: VolumeHolds) -> Router {
 async fn measure(State(holds): State<VolumeHolds>, Path(id): Path<VolumeId>) -> Response {
     let measure = move || {
         let dirs = holds.store().dirs();
-        let disk = statvfs(dirs.volumes()).or_else(|_| statvfs(dirs.root()))?;
+        let disk = DiskSpace::of(dirs.volumes()).or_else(|_| DiskSpace::of(dirs.root()))?;
         let size = disk_usage(&dirs.volume(id).data(), MEASURE_TIMEOUT)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Ok::<_, io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(free) })
+        Ok::<_, io::Error>(VolumeSize { size: Bytes::new(size), free: Bytes::new(disk.free) })
     };
     match spawn_blocking(measure).await.map_err(io::Error::other).flatten() {
         Ok(size) => Json(size).into_response(),

@@ -1,12 +1,10 @@
+use icefield_fs::RESERVED_BYTES;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use icefield_fs::DiskSpace;
 use icefield_spec::Bytes;
-use rustix::fs::statvfs;
-
-/// The disk space that a copy must leave free, in bytes. With less, no new replicas would be scheduled on the node.
-const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The number of inodes that a copy must leave free, or a tenth of those of a small disk.
 const RESERVED_INODES: u64 = 32 << 10;
@@ -17,8 +15,7 @@ const CHECK_EVERY_BYTES: u64 = 1 << 20;
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
 pub(crate) fn available_space(directory: &Path) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
-    let disk = statvfs(directory)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES))
+    Ok(DiskSpace::of(directory)?.spare())
 }
 
 /// A reader that fails when the disk of `directory` runs low on space. An archive may be larger than its sender claims.
@@ -42,8 +39,8 @@ impl<R: Read> Read for SpaceLimitedReader<R> {
                 let message = format!("not enough disk space: {} must stay free", Bytes::new(RESERVED_BYTES));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }
-            let disk = statvfs(&self.directory)?;
-            if disk.f_favail < RESERVED_INODES.min(disk.f_files / 10) {
+            let disk = DiskSpace::of(&self.directory)?;
+            if disk.free_inodes < RESERVED_INODES.min(disk.inodes / 10) {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "not enough free inodes on the disk"));
             }
         }

@@ -1,12 +1,12 @@
 //! Runs the node's programs for network volumes.
 
+use icefield_process::Run;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_runtime::driver::find_executable;
-use tokio::process::Command;
+use std::process::Command;
 
 /// The timeout for each command, so that an unreachable server cannot block a replica forever.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -57,14 +57,14 @@ impl StorageTools {
     /// Runs a program, and returns its trimmed stdout.
     pub(super) async fn run(&self, program: &'static str, arguments: &[&str]) -> Result<String, StorageToolError> {
         let mut process = Command::new(self.find(program)?);
-        process.args(arguments).envs(self.environment.clone()).stdin(Stdio::null()).kill_on_drop(true);
+        process.args(arguments).envs(self.environment.clone());
         let command = format!("{program} {}", arguments.join(" "));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        match tokio::time::timeout(TIMEOUT, process.output()).await {
-            Ok(Ok(output)) if output.status.success() => Ok(text(&output.stdout)),
-            Ok(Ok(output)) => Err(StorageToolError::Failed { command, message: text(&output.stderr) }),
-            Ok(Err(source)) => Err(StorageToolError::Spawn { command, source }),
-            Err(_) => Err(StorageToolError::TimedOut { command }),
+        match Run::new(&mut process, TIMEOUT).output_async().await {
+            Ok(output) if output.status.success() => Ok(text(&output.stdout)),
+            Ok(output) => Err(StorageToolError::Failed { command, message: text(&output.stderr) }),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(StorageToolError::TimedOut { command }),
+            Err(source) => Err(StorageToolError::Spawn { command, source }),
         }
     }
 }

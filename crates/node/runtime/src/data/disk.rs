@@ -1,3 +1,4 @@
+use icefield_fs::DiskSpace;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -66,7 +67,7 @@ async fn watch(directory: PathBuf, state: watch::Sender<DiskState>) {
         let Ok((checked, failure)) = checks.await else { return };
         let mut delay = MAX_POLL_INTERVAL;
         match checked {
-            Ok((Space { free, size }, now)) => {
+            Ok((DiskSpace { free, size, .. }, now)) => {
                 delay = poll_interval(free);
                 if now.is_some() != was_full {
                     match &now {
@@ -92,9 +93,9 @@ fn poll_interval(free: u64) -> Duration {
 }
 
 /// Returns the space of the disk that contains `directory`, and a report if that disk is nearly full.
-fn check(directory: &Path, was_full: bool) -> std::io::Result<(Space, Option<FullDisk>)> {
-    let Space { free, size } = Space::of(directory)?;
-    Ok((Space { free, size }, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
+fn check(directory: &Path, was_full: bool) -> std::io::Result<(DiskSpace, Option<FullDisk>)> {
+    let space = DiskSpace::of(directory)?;
+    Ok((space, is_full(space.free, space.size, was_full).then(|| FullDisk::new(space.free, directory))))
 }
 
 /// Tries to create a file without a name, because a file system that has turned read-only after an error need not say so in its flags.
@@ -108,27 +109,13 @@ fn write_failure(directory: &Path) -> Option<String> {
 
 /// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
 pub fn is_under_pressure(directory: &Path) -> bool {
-    Space::of(directory).is_ok_and(|space| space.free < reserved_bytes(space.size))
+    DiskSpace::of(directory).is_ok_and(|space| space.free < reserved_bytes(space.size))
 }
 
 /// Returns the free space below which a disk of `size` bytes is under pressure. 15 % is the kubelet's threshold for images. On a large
 /// disk, that is far more than any release needs.
 pub fn reserved_bytes(size: u64) -> u64 {
     (size / 100 * 15).min(4 << 30)
-}
-
-/// The space of a file system in bytes.
-struct Space {
-    free: u64,
-    size: u64,
-}
-
-impl Space {
-    fn of(directory: &Path) -> std::io::Result<Self> {
-        let disk = rustix::fs::statvfs(directory)?;
-        let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        Ok(Self { free, size })
-    }
 }
 
 /// Returns true if a disk counts as full. One that `was_full` needs 50 % more free space to recover, so that the state does not flap.

@@ -1,19 +1,17 @@
 //! Changes of the node's datapath. They run in a process of their own, because one with threads cannot enter a user namespace.
 
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use icefield_datapath::{DatapathConfig, DatapathReport};
-use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use super::ruleset::{find_nft, load};
 use super::{NodeNamespace, Ruleset, Section};
 use crate::driver::DriverHost;
-use crate::driver::sandbox::run_tool_with_stdout;
+use crate::driver::sandbox::query_tool;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -41,23 +39,11 @@ pub fn apply_datapath(
         Some(namespace) => Target::Private { namespace: namespace.clone(), nft: find_nft(host)? },
         None => Target::Host(Ruleset::of(host)?),
     };
-    let mut input = File::from(memfd_create("config", MemfdFlags::CLOEXEC)?);
-    input.write_all(&serde_json::to_vec(&(target, config))?)?;
-    input.rewind()?;
-    let mut output = File::from(memfd_create("report", MemfdFlags::CLOEXEC)?);
-
     let (program, arguments) = host.shim.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .args(["network", "datapath"])
-        .env_clear()
-        .env("PATH", &host.tool_path)
-        .current_dir("/")
-        .stdin(input);
-    run_tool_with_stdout(&mut command, output.try_clone()?, TIMEOUT)?;
-    output.rewind()?;
-    serde_json::from_str::<Result<_, String>>(&io::read_to_string(output)?)?.map_err(io::Error::other)
+    command.args(arguments).args(["network", "datapath"]).env_clear().env("PATH", &host.tool_path).current_dir("/");
+    let output = query_tool(&mut command, &serde_json::to_vec(&(target, config))?, TIMEOUT)?;
+    serde_json::from_str::<Result<_, String>>(&output)?.map_err(io::Error::other)
 }
 
 /// Runs as `shim network datapath`: reads the request from stdin, and writes the result to stdout.

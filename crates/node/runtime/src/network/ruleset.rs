@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use icefield_datapath::TABLE;
-use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
-use crate::driver::sandbox::run_tool;
+use crate::driver::sandbox::query_tool;
 
 const NFT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -122,11 +121,8 @@ pub(super) fn load<'a>(nft: &Path, sections: impl IntoIterator<Item = &'a String
     let rules: String = sections.into_iter().flat_map(|section| [section, "\n"]).collect();
     // A flush keeps the hooks registered, so no packet slips through between two versions.
     let clear = if rules.is_empty() { "delete" } else { "flush" };
-    // Older versions of nft cannot read from a pipe.
-    let mut script = File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
-    write!(script, "table inet {TABLE}\n{clear} table inet {TABLE}\n{rules}")?;
-    script.rewind()?;
-    run_tool(Command::new(nft).args(["-f", "-"]).stdin(script), NFT_TIMEOUT)
+    let script = format!("table inet {TABLE}\n{clear} table inet {TABLE}\n{rules}");
+    query_tool(Command::new(nft).args(["-f", "-"]), script.as_bytes(), NFT_TIMEOUT).map(drop)
 }
 
 #[cfg(test)]

@@ -123,8 +123,7 @@ fn entry_path(directory: &Handle, name: impl AsRef<OsStr>) -> io::Result<PathBuf
 
 /// Copies a regular file or a symlink to a new entry of `directory`, unless fewer than `reserve` bytes would stay free there.
 fn copy_entry(source: &Handle, directory: &Handle, name: &OsStr, reserve: u64) -> io::Result<Handle> {
-    let disk = rustix::fs::statvfs(directory.proc_path())?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < source.metadata().len().saturating_add(reserve) {
+    if icefield_fs::DiskSpace::of(directory.proc_path())?.free < source.metadata().len().saturating_add(reserve) {
         return Err(ErrorKind::StorageFull.into());
     }
     let path = entry_path(directory, name)?;

@@ -1,3 +1,4 @@
+use icefield_process::{Run, UNLIMITED};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -110,12 +111,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
 
 /// Runs `icefield quantum propose`, and returns the proposal that the leader has made of its layout.
 fn propose_with_qaoa(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<RebalanceProposal, CommandError> {
-    let output = addon::command("quantum")?
+    let mut command = addon::command("quantum")?;
+    command
         .arg("propose")
         .args(cluster.server.iter().map(|url| format!("--server={url}")))
         .arg(format!("--seconds={}", arguments.seconds))
         .args(arguments.moves.map(|moves| format!("--moves={moves}")))
-        .args(arguments.ahead.map(|ahead| format!("--ahead={ahead}")))
+        .args(arguments.ahead.map(|ahead| format!("--ahead={ahead}")));
+    let output = Run::new(&mut command, UNLIMITED)
+        .foreground()
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| CommandError::caused_by("cannot run icefield-quantum", &error))?;

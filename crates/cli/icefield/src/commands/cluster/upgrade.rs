@@ -1,5 +1,6 @@
 //! Rolling upgrades of the icefield binary across a cluster.
 
+use icefield_process::{Run, SHORT};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -96,7 +97,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
 /// Returns a binary's version and hash prefix. The binary may be for another architecture, and not run here.
 fn version(program: &Program) -> String {
     let output = std::path::absolute(&program.path)
-        .and_then(|path| Command::new("timeout").arg("10").arg(path).arg("--version").output());
+        .and_then(|path| Run::new(Command::new(path).arg("--version"), SHORT).output());
     let text = output.ok().and_then(|output| Some(String::from_utf8(output.stdout).ok()?.lines().next()?.to_owned()));
     format!("{} ({})", text.unwrap_or_else(|| program.path.display().to_string()), &program.sha256[..10])
 }

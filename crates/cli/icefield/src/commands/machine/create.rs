@@ -1,5 +1,7 @@
+use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::process::Stdio;
 
 use clap::{Args, ValueEnum};
 use icefield_command::CommandError;
@@ -105,7 +107,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
         return Err(CommandError::new(format!("pool {} declares {} machines", arguments.pool, pool.count))
             .hint("raise the pool's `count` in the file"));
     }
-    if Command::new("qemu-system-x86_64").arg("--version").output().is_err() {
+    if Run::new(Command::new("qemu-system-x86_64").arg("--version"), SHORT).output().is_err() {
         return Err(
             CommandError::new("QEMU is not installed").hint("on Debian: apt install qemu-system-x86 qemu-utils")
         );
@@ -184,7 +186,8 @@ impl CreateArgs {
         let mut command = Command::new(icefield_command::environment::own_binary());
         command.args(["apply", "--yes", "--server", &site.urls().join(",")]).args(self.build.options().arguments());
         command.args(self.source.define.iter().flat_map(|variable| ["-D", variable])).arg("--").arg(&self.source.file);
-        match command.status()?.code() {
+        let run = Run::new(&mut command, icefield_process::UNLIMITED).foreground();
+        match run.stdin(Stdio::inherit()).stdout(Stdio::inherit()).stderr(Stdio::inherit()).output()?.status.code() {
             Some(0) => Ok(()),
             code => Err(CommandError::silent().code(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
         }

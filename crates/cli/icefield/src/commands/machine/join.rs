@@ -1,3 +1,5 @@
+use icefield_backoff::Backoff;
+use icefield_process::{Run, SHORT};
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +22,7 @@ use crate::connect;
 use crate::daemon::log_to_stderr;
 
 /// The initial and maximum retry backoff.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The backoff after the cluster rejects the machine. Each rejection adds an audit log entry.
 const REJECTION_BACKOFF: Duration = Duration::from_secs(30);
 
@@ -80,7 +82,8 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
             .arg(icefield_command::environment::own_binary())
             .args(["machine", "set-clock"]);
         // It fails if it runs already, since an earlier start of the agent.
-        let _ = command.arg(serde_json::to_string(&check).expect("strings and numbers always serialize")).status();
+        let check = serde_json::to_string(&check).expect("strings and numbers always serialize");
+        let _ = Run::new(command.arg(check), SHORT).output();
     }
     let mut command = Command::new(icefield_command::environment::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
@@ -100,7 +103,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
 }
 
 async fn until_booted(boot: &Boot) -> JoinedCluster {
-    let mut pause = BACKOFF.0;
+    let mut retries = 0;
     let mut said = String::new();
     loop {
         let error = match boot.attempt().await {
@@ -112,8 +115,8 @@ async fn until_booted(boot: &Boot) -> JoinedCluster {
             announce(boot, &reason);
             said = reason;
         }
-        tokio::time::sleep(if error.is_rejection() { REJECTION_BACKOFF } else { pause }).await;
-        pause = (pause * 2).min(BACKOFF.1);
+        tokio::time::sleep(if error.is_rejection() { REJECTION_BACKOFF } else { BACKOFF.delay(retries) }).await;
+        retries += 1;
     }
 }
 
@@ -144,7 +147,7 @@ pub(super) fn set_clock(check: &str) -> Result<(), CommandError> {
         serde_json::from_str(check).map_err(|error| CommandError::caused_by("no server specified", &error))?;
     connect::runtime()?.block_on(async {
         while check.correct().await.is_err() {
-            tokio::time::sleep(BACKOFF.1).await;
+            tokio::time::sleep(BACKOFF.delay(u32::MAX)).await;
         }
     });
     Ok(())

@@ -1,6 +1,7 @@
 //! The schedule of the control plane's backups, and their conditions.
 
 use icefield_api::{ClusterBackupKind, ClusterBackupRuns, Condition, ConditionKind, Severity};
+use icefield_backoff::Backoff;
 use icefield_spec::{BackupTarget, Millis, Revision, Schedule, Timestamp};
 
 use super::ClusterBackupRun;
@@ -10,8 +11,8 @@ use crate::state::ago;
 
 /// The minimum time between two backups that follow changes, and the first retry delay.
 const MIN_INTERVAL: Millis = Millis::new(30_000);
-/// The number of times that the retry delay doubles: up to 16 minutes.
-const MAX_DOUBLINGS: u32 = 5;
+/// The delay after a failure.
+const BACKOFF: Backoff = Backoff::new(MIN_INTERVAL.duration(), std::time::Duration::from_mins(16));
 /// The time that a scheduled backup may take.
 const OVERDUE_AFTER: Millis = Millis::new(3_600_000);
 
@@ -118,7 +119,7 @@ fn is_due(runs: &ClusterBackupRuns, is_wanted: bool, now: Timestamp) -> bool {
         return true;
     }
     match runs.failures.checked_sub(1).zip(runs.finished) {
-        Some((retries, failed)) => now - failed >= MIN_INTERVAL * 2_u64.pow(retries.min(MAX_DOUBLINGS)),
+        Some((retries, failed)) => now - failed >= BACKOFF.exact_delay(retries).into(),
         None => is_wanted,
     }
 }

@@ -1,5 +1,6 @@
 //! Delivers an alert to one receiver.
 
+use icefield_process::Run;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use icefield_spec::{AlertReceiver, EmailReceiver};
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::{Message, SmtpTransport, Transport as _};
-use tokio::io::AsyncWriteExt as _;
 
 use super::kinds;
 use crate::context::{ExternalError, secret};
@@ -95,13 +95,8 @@ async fn run_command(directories: &[PathBuf], command: &[String], input: &[u8]) 
     let program = program.ok_or_else(|| {
         ExternalError::other(format!("{name} is not an allowed executable for this purpose on the leader"))
     })?;
-    let mut command = tokio::process::Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(ExternalError::other)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A program need not read it.
-        let _ = stdin.write_all(input).await;
-    }
-    let status = child.wait().await.map_err(ExternalError::other)?;
+    let mut command = std::process::Command::new(program);
+    let run = Run::new(command.args(arguments), TIMEOUT).input(input).stdout(Stdio::null()).stderr(Stdio::inherit());
+    let status = run.output_async().await.map_err(ExternalError::other)?.status;
     if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} failed with {status}"))) }
 }

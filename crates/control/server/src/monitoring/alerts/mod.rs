@@ -8,6 +8,7 @@ mod debounce;
 mod deliver;
 mod ledger;
 
+use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +33,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a leader after which a server reports a lost quorum. An election takes far less.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The minimum and maximum backoff for retrying a failed delivery.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(120);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 /// The time between two requests to the dead man's switch.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -203,7 +203,7 @@ async fn deliver(
     drop(state);
     let hash = Revision::of(&receiver);
     let mut known = ledger.read(&monitoring, hash).await;
-    let mut backoff = MIN_BACKOFF;
+    let mut retries = 0;
     loop {
         let difference = AlertDiff::between(&known, &firing.borrow_and_update());
         let Some(AlertDiff { firing: begun, resolved, known: next }) = difference else {
@@ -226,15 +226,15 @@ async fn deliver(
             let message = format!("cannot deliver an alert via {}, retrying: {error}", describe(&receiver));
             tracing::warn!("{message}");
             failure.send_replace(Some(message.clone()));
-            if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
+            if retries == 0 && ledger == AlertLedger::Replicated {
                 add_event(&monitoring.context, EventKind::Alert, "alerts".into(), message).await;
             }
-            sleep(backoff).await;
-            backoff = (backoff * 4).min(MAX_BACKOFF);
+            sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
             continue;
         }
         known = next;
-        backoff = MIN_BACKOFF;
+        retries = 0;
         ledger.write(&monitoring, hash, known.clone()).await;
     }
 }

@@ -1,15 +1,13 @@
 //! Evaluates an instant query to one number, and checks that its data is fresh.
 
+use icefield_client::prometheus::QueryResult;
 use std::time::Duration;
 
-use icefield_api::{Line, percent_encode};
-use icefield_client::{read_body, send_untrusted};
+use icefield_api::Line;
 use icefield_spec::{HttpEndpoint, Millis};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::Value;
 
-use super::QUERY_TIMEOUT;
+use super::ask;
 use super::selectors::{longest_range, selectors};
 use crate::context::ExternalError;
 use crate::monitoring::Monitoring;
@@ -38,19 +36,6 @@ pub(super) enum QueryError {
     WrongType(Line),
     #[error("returns {0}, but a load must be finite and not negative")]
     NotALoad(f32),
-}
-
-#[derive(Deserialize)]
-struct Response {
-    data: Option<Data>,
-    error: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Data {
-    result_type: String,
-    result: Value,
 }
 
 /// Returns the result of `expression`, which is not NaN.
@@ -93,10 +78,7 @@ async fn number(
     prometheus: &HttpEndpoint,
     expression: &str,
 ) -> Result<Option<f64>, QueryError> {
-    let Data { result_type, result } = match fetch(monitoring, prometheus, expression).await? {
-        Response { error: Some(error), .. } => return Err(QueryError::Rejected(error.into())),
-        Response { data, .. } => data.ok_or(ExternalError::Unexpected)?,
-    };
+    let QueryResult { result_type, result } = ask::<Value>(monitoring, prometheus, expression, None).await?;
     let sample = match (result_type.as_str(), result.as_array().map(Vec::as_slice)) {
         ("scalar", _) => &result,
         ("vector", Some([])) => return Ok(None),
@@ -106,20 +88,4 @@ async fn number(
     };
     let value: f64 = sample[1].as_str().and_then(|text| text.parse().ok()).ok_or(ExternalError::Unexpected)?;
     Ok((!value.is_nan()).then_some(value))
-}
-
-async fn fetch(
-    monitoring: &Monitoring,
-    prometheus: &HttpEndpoint,
-    expression: &str,
-) -> Result<Response, ExternalError> {
-    let url = format!("{}/api/v1/query?query={}", prometheus.url.trim_end_matches('/'), percent_encode(&expression));
-    let request = monitoring.context.outside.request_to(&monitoring.context, prometheus, Method::GET, &url).await?;
-    let response = send_untrusted(request.timeout(QUERY_TIMEOUT)).await?;
-    let status = response.status();
-    // With 400 and 422, the body says what is wrong with the query.
-    if !status.is_success() && ![400, 422].contains(&status.as_u16()) {
-        return Err(ExternalError::Status(status));
-    }
-    serde_json::from_slice(&read_body(response, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
 }

@@ -4,6 +4,7 @@
 //! not reported as healthy, and so gets no traffic. This depends on neither the servers nor a task, so no cancellation or crash can expose
 //! half of the data.
 
+use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -29,8 +30,7 @@ use super::{DumpError, ReplicaCommand};
 use crate::volumes::VolumeHolds;
 
 /// The first and the longest delay after a failed load.
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(600));
 /// The time for which the first attempt may neither read its input nor exit.
 const INITIAL_STALL_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -155,7 +155,7 @@ struct DumpLoader {
 
 impl DumpLoader {
     async fn run(self, last_error: Arc<Mutex<Option<String>>>) {
-        let mut delay = MIN_RETRY_DELAY;
+        let mut retries = 0;
         let mut stall_timeout = INITIAL_STALL_TIMEOUT;
         while let Err(error) = self.attempt(stall_timeout).await {
             // Building a large index looks like a hang, so a fixed limit could make a dump impossible to load.
@@ -165,8 +165,8 @@ impl DumpLoader {
             tracing::error!(replica = %self.replica, %error, "cannot load the restored dump");
             *last_error.lock() = Some(error.to_string());
             self.holds.notify();
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
         }
         self.holds.notify();
     }

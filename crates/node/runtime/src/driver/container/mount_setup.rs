@@ -2,6 +2,7 @@
 //!
 //! The monitor does this, so it counts against the replica's limits. Without root, it runs `shim mounts` in Podman's user namespace.
 
+use icefield_fs::RESERVED_BYTES;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +23,7 @@ use crate::accounts::ContainerIds;
 use crate::context::Context as _;
 use crate::data::access::{Access, open_to_services};
 use crate::data::{DataDir, ReplicaDir, VolumeDir, record};
-use crate::driver::sandbox::{self, Podman, RESERVED_BYTES, delete, run_tool, text};
+use crate::driver::sandbox::{self, Podman, delete, run_tool, text};
 use crate::driver::{DriverHost, Launch};
 use crate::launch::{LaunchSpec, fail};
 use crate::volume_files::seed::{recover, seed};

@@ -1,13 +1,13 @@
 //! Reads the files of an image without running any of its programs.
 
-use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::io::{self, Read as _};
 use std::path::Path;
 use std::process::Command;
 
 use icefield_fs::untrusted::Handle;
 
 use crate::context::Context as _;
-use crate::driver::sandbox::{Podman, run_tool, run_tool_with_stdout};
+use crate::driver::sandbox::{Podman, query_tool, run_tool};
 use crate::guest::ImageUser;
 use crate::volume_files::FileOwner;
 use crate::volume_files::seed::find_in_image;
@@ -34,10 +34,8 @@ impl<'a> MountedImage<'a> {
         if self.root.is_none()
             && let Some(tag) = self.tag
         {
-            let (output, input) = io::pipe()?;
-            run_tool_with_stdout(&mut self.command("mount", tag), input, Podman::TIMEOUT).context("mount the image")?;
-            let mut mount_point = String::new();
-            BufReader::new(output).read_line(&mut mount_point)?;
+            let mount_point =
+                query_tool(&mut self.command("mount", tag), &[], Podman::TIMEOUT).context("mount the image")?;
             self.root = Some(Handle::open(mount_point.trim_end().as_ref()).context("open the image")?);
         }
         self.root.as_ref().map_or(Ok(None), |root| find_in_image(root, path))

@@ -1,5 +1,6 @@
 //! The read-only files that a node's virtual machines share. Each is generated once, and named after its source.
 
+use icefield_process::{Run, SHORT};
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -128,7 +129,7 @@ fn tools_disk(host: &DriverHost, program: &HostFile, disk: &Path) -> io::Result<
     }
     fs::copy(&program.path, directory.join("icefield"))?;
     if let Some(loader) = loader() {
-        let listed = Command::new(loader).arg("--list").arg(&program.path).output()?;
+        let listed = Run::new(Command::new(loader).arg("--list").arg(&program.path), SHORT).output()?;
         // The lines look like `libc.so.6 => /lib/libc.so.6 (0x7f00)`.
         for line in String::from_utf8_lossy(&listed.stdout).lines() {
             if let [name, "=>", path, ..] = line.split_whitespace().collect::<Vec<_>>()[..] {

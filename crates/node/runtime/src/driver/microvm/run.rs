@@ -128,9 +128,8 @@ async fn start_firecracker(monitor: &mut Monitor, machine: &VmSpec, identity: &I
 ///
 /// A guest gets a file on an RBD image, and not the device: otherwise it could craft a file system that the node's kernel mounts later.
 fn max_disk_size(directory: &Path) -> io::Result<Bytes> {
-    let stats = rustix::fs::statvfs(directory)?;
-    let reserved = stats.f_bfree.saturating_sub(stats.f_bavail);
-    let mebibytes = stats.f_blocks.saturating_sub(reserved).saturating_mul(stats.f_frsize) >> 20;
+    let space = icefield_fs::DiskSpace::of(directory)?;
+    let mebibytes = (space.used + space.free) >> 20;
     Ok(Bytes::new((mebibytes * 97 / 100) << 20))
 }
 

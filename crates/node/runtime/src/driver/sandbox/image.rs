@@ -9,7 +9,6 @@ use icefield_spec::{Container, ImageFiles, Revision, StopSignal, StorePath, Unit
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::tool::check_free_space;
 use super::{Draft, Podman, regular_file, run_tool, run_tool_with_disk_guard};
 use crate::StartError;
 use crate::context::Context as _;
@@ -194,7 +193,7 @@ struct SpaceLimitedFile<'a> {
 
 impl Write for SpaceLimitedFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_free_space(self.disk)?;
+        icefield_fs::check_room(self.disk, 0)?;
         self.file.write(bytes)
     }
 

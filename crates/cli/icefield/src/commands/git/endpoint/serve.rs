@@ -1,3 +1,4 @@
+use icefield_process::{Run, SHORT};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -143,9 +144,7 @@ fn open_socket(path: &Path, group: Option<&str>) -> std::io::Result<UnixListener
     rustix::process::umask(usual);
     let listener = listener?;
     if let Some(group) = group {
-        if !Command::new("chgrp").args(["--", group]).arg(path).status()?.success() {
-            return Err(std::io::Error::other(format!("cannot change the socket's group to {group}")));
-        }
+        Run::new(Command::new("chgrp").args(["--", group]).arg(path), SHORT).stdout_text()?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
     }
     Ok(listener)
