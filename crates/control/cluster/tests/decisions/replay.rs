@@ -132,6 +132,8 @@ fn recorded_logs_give_the_same_states_and_configs() {
     }
     let commands = known_names::<Command>(json!({ "command": "?" })).into_iter().map(|name| format!("command={name}"));
     let fields = known_names::<NodeConfig>(json!({ "?": 0 })).into_iter().map(|name| format!("config.{name}"));
+    // A restore from a backup sets this one, and is no command.
+    features.insert("config.recovering".into());
     let missing: Vec<String> = commands.chain(fields).filter(|feature| !features.contains(feature)).collect();
     assert!(missing.is_empty(), "no recorded log has {missing:?}; record the logs again, with a test that uses them");
 }
