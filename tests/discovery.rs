@@ -11,7 +11,7 @@ use domain::base::{Message, MessageBuilder};
 use domain::rdata::AllRecordData;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, kill, replicas};
 
 const SERVICES: &str = r#"
@@ -156,7 +156,7 @@ fn dns_works_without_servers_and_across_an_agent_restart() {
 
 #[test]
 fn endpoint_updates_reach_a_node_over_mtls() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let file = cluster.environment.write(
         "icefield.star",
         r#"

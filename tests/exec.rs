@@ -10,7 +10,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, get, service};
 
 const FILE: &str = r#"
@@ -201,7 +201,7 @@ for team in ["shop", "bank"]:
     namespace(team, host_processes = True)
     service("web", namespace = team, cpu = "10m", memory = "64MiB", run = exec(["sleep", "1000"]))
 "#;
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let first = cluster.url("s1");
     cluster.server("s2", &["--join", &first, "--token", &token]);

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, service};
 
 /// Returns a config with three replicas on three nodes. Each writes a line in turn, and then waits for the file `go`.
@@ -94,7 +94,7 @@ fn logs_of_all_replicas_are_merged() {
 /// If a client's requests shared a connection, a log stream whose lines are merged later could block the others.
 #[test]
 fn queued_log_streams_do_not_block_others() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let script = "sleep $$((2 * ICEFIELD_INDEX)); seq -f %0999.0f 1 3000; echo done; exec sleep 1000";
     let file = cluster.environment.write(

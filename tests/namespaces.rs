@@ -5,7 +5,7 @@ use std::fs;
 use domain::base::iana::Rtype;
 use serde_json::Value;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 use crate::common::{DevCluster, Outcome, TestEnvironment, service};
 use crate::discovery::{nodes, until};
 
@@ -58,7 +58,7 @@ fn services_of_two_namespaces_share_their_names() {
 
 #[test]
 fn a_deployer_can_only_change_its_own_namespace() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let file = cluster.environment.write("icefield.star", SERVICES);
     let file = file.to_str().unwrap();

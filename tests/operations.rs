@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, service};
 
 /// Returns a config with a web service, a database with a volume, a daemon and a job.
@@ -167,7 +167,7 @@ fn plan_shows_a_diff_and_an_old_version_can_be_restored() {
 
 #[test]
 fn an_agent_performs_restarts_requested_while_it_was_down() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let file = "cluster(\"test\", lease = \"60s\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\n\
                 service(\"web\", run = exec([\"sleep\", \"1000\"]), namespace = \"shop\")\nnamespace(\"shop\")\n";

@@ -9,7 +9,7 @@ use std::path::Path;
 use icefield_lab::require;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, get};
 
 /// A service on every node. Its program is in a directory beside the file.
@@ -45,7 +45,7 @@ fn packages(directory: &Path) -> Vec<String> {
 }
 
 /// Adds a server to the cluster, and waits until it is a voter.
-fn add_server(cluster: &mut SecureCluster, name: &str) {
+fn add_server(cluster: &mut LocalCluster, name: &str) {
     let url = cluster.url("s1");
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server(name, &["--join", &url, "--token", &token]);
@@ -57,7 +57,7 @@ fn add_server(cluster: &mut SecureCluster, name: &str) {
 
 #[test]
 fn a_changed_file_reaches_every_node_and_can_be_undone() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     add_server(&mut cluster, "s2");
     let file = cluster.environment.write("icefield.star", FILE);
     write_program(&cluster.environment);
@@ -65,10 +65,10 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     cluster.environment.write("app/old.tmp", "");
     cluster.environment.write("app/.git/HEAD", "");
     cluster.join(&["n1", "n2", "n3"]);
-    let apply = |cluster: &SecureCluster, nodes: &str| {
+    let apply = |cluster: &LocalCluster, nodes: &str| {
         cluster.environment.ok(["apply", "--yes", file.to_str().unwrap(), "-D", nodes]);
     };
-    let expect = |cluster: &SecureCluster, nodes: u32, text: &str| {
+    let expect = |cluster: &LocalCluster, nodes: u32, text: &str| {
         for replica in 0..nodes {
             // The log of a replica that is being replaced cannot be read for a moment.
             let log = || cluster.environment.run(["logs", &format!("notes/{replica}"), "--tail", "1"]).stdout;

@@ -11,7 +11,7 @@ use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
+use crate::common::secure::{LocalCluster, fetch, get_as, wait_for};
 use crate::common::{self, Outcome, all_healthy};
 
 /// Secret values that may only appear in responses to the authorized node. The services that use them print only a hash.
@@ -46,14 +46,14 @@ job("migrate", cpu = "10m", memory = "16MiB",
 "#;
 
 /// Starts a cluster with one server and the nodes n1 and n2.
-fn cluster() -> SecureCluster {
-    let mut cluster = SecureCluster::start();
+fn cluster() -> LocalCluster {
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1", "n2"]);
     cluster
 }
 
 /// Sets a secret from stdin, as a user would.
-fn set(cluster: &SecureCluster, arguments: &[&str], value: &str) -> Outcome {
+fn set(cluster: &LocalCluster, arguments: &[&str], value: &str) -> Outcome {
     let mut command = cluster.environment.command();
     command.args(["secret", "set"]).args(arguments);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -70,7 +70,7 @@ fn short_hash(value: &str) -> String {
     String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()[..8].to_owned()
 }
 
-fn has_log(cluster: &SecureCluster, replica: &str, words: &[String]) -> bool {
+fn has_log(cluster: &LocalCluster, replica: &str, words: &[String]) -> bool {
     let log = cluster.environment.run(["logs", replica]).stdout;
     words.iter().all(|word| log.contains(word.as_str()))
 }
@@ -137,7 +137,7 @@ impl Search {
 }
 
 /// Searches all files, responses, logs and command lines of the cluster for the values.
-fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
+fn search(cluster: &LocalCluster, values: &[&str]) -> Search {
     let mut search = Search::new(values);
     search.directory(&cluster.environment.path(""));
     let home = fs::read(cluster.environment.path("home/cluster.json")).unwrap();
@@ -300,7 +300,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
 }
 
 /// Returns the process of a replica of "web" on n1, from its agent's record.
-fn web_pid(cluster: &SecureCluster, index: u32) -> Option<Value> {
+fn web_pid(cluster: &LocalCluster, index: u32) -> Option<Value> {
     let path = cluster.data("n1").join(format!("replicas/web-{index}/process.json"));
     let record: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
     Some(record["pid"].clone())
@@ -354,7 +354,7 @@ fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     let mut cluster = cluster();
     let url = cluster.url("s1");
     assert_eq!(set(&cluster, &["db-password"], FIRST).code, Some(0));
-    let happened = |cluster: &SecureCluster, subject: &str, message: &str| {
+    let happened = |cluster: &LocalCluster, subject: &str, message: &str| {
         let events = cluster.environment.run(["events", "-n", "500"]).stdout;
         events.lines().any(|line| line.contains(subject) && line.contains(message))
     };
@@ -368,7 +368,7 @@ fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
     let is_told =
-        |cluster: &SecureCluster, value: &str| has_log(cluster, "web/0", &[format!("variable {}", short_hash(value))]);
+        |cluster: &LocalCluster, value: &str| has_log(cluster, "web/0", &[format!("variable {}", short_hash(value))]);
     wait_for("the first value", || is_told(&cluster, FIRST));
 
     // Secrets are now encrypted with a new key, which the removed server does not have.

@@ -11,7 +11,7 @@ use icefield_client::{HttpOptions, IdentityDirectory, Keyring, KeyringContent};
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
+use crate::common::secure::{LocalCluster, fetch, get_as, wait_for};
 use crate::common::{Outcome, all_healthy, request};
 
 /// Two nodes, and services in two namespaces.
@@ -41,7 +41,7 @@ fn mode(path: &Path) -> u32 {
 #[test]
 #[expect(clippy::too_many_lines, reason = "each step needs those before it")]
 fn machines_join_and_user_roles_are_enforced() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     let file = file.to_str().unwrap().to_owned();
 
@@ -145,7 +145,7 @@ fn machines_join_and_user_roles_are_enforced() {
     }
 
     // Users and machines of another cluster are not accepted.
-    let other = SecureCluster::start();
+    let other = LocalCluster::start();
     let foreign = other.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     refused(
         &cluster.run_as(&foreign, &["status"]),
@@ -209,7 +209,7 @@ fn machines_join_and_user_roles_are_enforced() {
 
 #[test]
 fn tokens_are_rotated_and_revoked() {
-    let cluster = SecureCluster::start();
+    let cluster = LocalCluster::start();
     let first = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let works = |token: &str| cluster.run_as(token, &["status"]).code == Some(0);
     assert!(works(&first));
@@ -232,7 +232,7 @@ fn tokens_are_rotated_and_revoked() {
 
 #[test]
 fn servers_join_and_lose_access_when_removed() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let url = cluster.url("s1");
     cluster.server("s2", &["--join", &url]);
     assert!(cluster.ended("s2").contains("a join token is required"));
@@ -303,7 +303,7 @@ fn servers_join_and_lose_access_when_removed() {
 
 #[test]
 fn the_ca_is_rotated_without_downtime() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     let url = cluster.url("s1");
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
@@ -315,7 +315,7 @@ fn the_ca_is_rotated_without_downtime() {
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
     let before = cluster.environment.json(["auth", "ca", "status", "--json"])["authorities"][0]["fingerprint"].clone();
-    let lost = |cluster: &SecureCluster| cluster.environment.ok(["events"]).contains("lost");
+    let lost = |cluster: &LocalCluster| cluster.environment.ok(["events"]).contains("lost");
 
     // A client applies and reads continuously during the rotation.
     let over = Arc::new(AtomicBool::new(false));
@@ -381,7 +381,7 @@ fn the_ca_is_rotated_without_downtime() {
 
 #[test]
 fn a_restored_cluster_keeps_its_machines_and_users() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     cluster.join(&["n1"]);
     let backup = cluster.environment.path("backup");

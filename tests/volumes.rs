@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::volume_data;
 
 /// A database that adds a line to its data at each start.
@@ -20,12 +20,12 @@ service("web", run = exec(["sleep", "1000"]), cpu = "1", memory = "16MiB")
 "#;
 
 struct Shop {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
 }
 
 impl Shop {
     fn start() -> Self {
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         cluster.join(&["n1", "n2"]);
         let shop = Self { cluster };
         shop.cluster.environment.write("all.star", &format!("{REST}{DATABASE}"));

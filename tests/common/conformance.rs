@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use icefield_lab::require;
 use serde_json::Value;
 
-use super::secure::{SecureCluster, wait_for};
+use super::secure::{LocalCluster, wait_for};
 use super::{Outcome, get, service};
 
 /// The command of all services in these tests. It needs a shell and `busybox`.
@@ -51,7 +51,7 @@ type RemoteShell = Box<dyn Fn(&str) -> String + Sync>;
 
 /// A fleet with one node.
 pub(crate) struct Node {
-    pub(crate) cluster: SecureCluster,
+    pub(crate) cluster: LocalCluster,
     pub(crate) name: String,
     address: String,
     options: Vec<String>,
@@ -69,17 +69,17 @@ const LIST_GROUPS: &str = r#"find /sys/fs/cgroup -type d -path "*/icefield/$NODE
 impl Node {
     /// Starts a server. The node is `nNUMBER`, and no other test may have the same number.
     pub(crate) fn new(number: u8) -> Self {
-        Self::in_cluster(SecureCluster::start(), number, None)
+        Self::in_cluster(LocalCluster::start(), number, None)
     }
 
     /// Starts a server at `server`, for a node on another machine. That has systemd, and `icefield` in its `PATH`.
     pub(crate) fn remote(server: Ipv4Addr, address: Ipv4Addr, shell: impl Fn(&str) -> String + Sync + 'static) -> Self {
-        let mut node = Self::in_cluster(SecureCluster::start_at(server), 1, Some(Box::new(shell)));
+        let mut node = Self::in_cluster(LocalCluster::start_at(server), 1, Some(Box::new(shell)));
         node.set_address(address.to_string());
         node
     }
 
-    fn in_cluster(cluster: SecureCluster, number: u8, remote: Option<RemoteShell>) -> Self {
+    fn in_cluster(cluster: LocalCluster, number: u8, remote: Option<RemoteShell>) -> Self {
         let mut node = Self {
             cluster,
             name: format!("n{number}"),

@@ -24,7 +24,7 @@ socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTT
 "#;
 
 /// Starts a node with capacity for five replicas of `web`, whose queue length is `load`.
-fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster<'e> {
+fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster {
     let program = environment.write("worker.py", WORKER);
     let load = environment.write("load", load);
     let text = format!(
@@ -42,7 +42,7 @@ fn events(environment: &TestEnvironment) -> String {
     environment.run(["events", "--kind", "scale"]).stdout
 }
 
-fn until_it_has(cluster: &DevCluster<'_>, replicas: u32) {
+fn until_it_has(cluster: &DevCluster, replicas: u32) {
     cluster.until(&format!("web has {replicas} replicas"), |status| {
         let web = service(status, "web");
         web["desired"] == replicas && web["healthy"] == replicas

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use icefield_lab::require;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{assert_has, service, text};
 
 const PRELUDE: &str = r#"
@@ -20,14 +20,14 @@ def database(name, volumes):
 "#;
 
 struct Shop {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
 }
 
 impl Shop {
     fn start() -> Self {
         require::root();
         require::program("restic");
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         cluster.join(&["n1", "n2"]);
         Self { cluster }
     }
@@ -524,7 +524,7 @@ for name, shared in {"db": None, "web": "media"}.items():
     #[test]
     fn agents_without_root_back_up_and_restore() {
         require::root();
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let program = cluster.environment.path("icefield").display().to_string();
         fs::write(&program, "").unwrap();
         for node in ["n1", "n2"] {

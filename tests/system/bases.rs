@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use icefield_lab::require;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 use crate::common::{Outcome, WAIT_TIMEOUT};
 
 const HOST: &str = include_str!("../../crates/node/agent/tests/host/host.sh");
@@ -30,7 +30,7 @@ const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// A cluster whose nodes are simulated hosts. Each has its own root directory, and all share a store.
 struct Fleet {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
     variables: BTreeMap<&'static str, BTreeMap<String, String>>,
 }
 
@@ -38,7 +38,7 @@ impl Fleet {
     /// Starts nodes that run the first of these systems.
     fn start(systems: &[&str]) -> Self {
         require::program("nix");
-        let mut fleet = Self { cluster: SecureCluster::start(), variables: BTreeMap::new() };
+        let mut fleet = Self { cluster: LocalCluster::start(), variables: BTreeMap::new() };
         for node in NODES {
             let root = fleet.root(node);
             fs::create_dir_all(&root).unwrap();

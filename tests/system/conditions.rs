@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_lab::SmallDisk;
 use serde_json::Value;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 
 fn has(answer: &Value, subject: &str, kind: &str) -> bool {
     let mut conditions = answer["conditions"].as_array().into_iter().flatten();
@@ -13,14 +13,14 @@ fn has(answer: &Value, subject: &str, kind: &str) -> bool {
 }
 
 /// Returns the number of a machine's events that contain this text.
-fn events(cluster: &SecureCluster, subject: &str, text: &str) -> usize {
+fn events(cluster: &LocalCluster, subject: &str, text: &str) -> usize {
     let answer = cluster.environment.json(["events", "--json"]);
     let events = answer["events"].as_array().unwrap().iter();
     events.filter(|event| event["subject"] == subject && event["message"].as_str().unwrap().contains(text)).count()
 }
 
 /// Returns the nodes of a service's replicas.
-fn nodes(cluster: &SecureCluster, service: &str) -> Vec<String> {
+fn nodes(cluster: &LocalCluster, service: &str) -> Vec<String> {
     let status = cluster.environment.json(["status", service, "--json"]);
     let replicas = status["services"][0]["replicas"].as_array().unwrap().iter();
     replicas.filter_map(|replica| Some(replica["node"].as_str()?.to_owned())).collect()
@@ -28,7 +28,7 @@ fn nodes(cluster: &SecureCluster, service: &str) -> Vec<String> {
 
 #[test]
 fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let disk = SmallDisk::mount(&cluster.data("n2"), "60m");
     for node in ["n1", "n2", "n3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
@@ -71,7 +71,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
 
 #[test]
 fn unreachable_servers_and_full_server_disks_are_reported() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let disk = SmallDisk::mount(&cluster.data("s2"), "128m");
     for server in ["s2", "s3"] {
         let url = cluster.url("s1");

@@ -8,7 +8,7 @@ use icefield_client::{Http, HttpOptions, IdentityDirectory};
 use icefield_pki::{CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::{Millis, Name, Timestamp};
 
-use crate::common::secure::{SecureCluster, fetch};
+use crate::common::secure::{LocalCluster, fetch};
 
 /// The maximum number of computed responses that a server has in flight.
 const COMPUTED: usize = 8;
@@ -22,7 +22,7 @@ service("web", run = exec(["sleep", "1000"]), cpu = "10m", memory = "16MiB")
 /// Sends hundreds of broken handshakes and invalid certificates.
 #[test]
 fn bad_handshakes_do_not_affect_other_clients() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let url = cluster.url("s1");
     let address = url.strip_prefix("https://").unwrap().to_owned();
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
@@ -82,7 +82,7 @@ fn bad_handshakes_do_not_affect_other_clients() {
 /// An HTTP/2 client controls its flow-control window. This one accepts no data.
 #[test]
 fn unread_responses_do_not_block_other_clients() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     let url = format!("{}/v1/services/web/explain", cluster.url("s1"));
@@ -113,7 +113,7 @@ fn unread_responses_do_not_block_other_clients() {
 /// Sends specs that are small as text, but would need all memory when they are processed.
 #[test]
 fn specs_that_would_exhaust_memory() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let deployer = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer"]);
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let client =

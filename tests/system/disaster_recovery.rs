@@ -5,13 +5,13 @@ use std::process::Command;
 
 use icefield_secrets::RecoveryKey;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{Outcome, assert_has, output};
 
 /// Starts a cluster with a package, and waits for its first backup to the directory `target`.
-fn backed_up_cluster() -> SecureCluster {
+fn backed_up_cluster() -> LocalCluster {
     icefield_lab::require::programs(&["restic", "openssl"]);
-    let cluster = SecureCluster::start();
+    let cluster = LocalCluster::start();
     shell(&cluster, "mkdir target site; echo packaged-content > site/index.html; truncate --size 5M site/large");
     let target = cluster.environment.path("target");
     let file = format!(
@@ -30,17 +30,17 @@ fn backed_up_cluster() -> SecureCluster {
     cluster
 }
 
-fn shell(cluster: &SecureCluster, script: &str) -> String {
+fn shell(cluster: &LocalCluster, script: &str) -> String {
     output(Command::new("sh").args(["-ec", script]).current_dir(cluster.environment.path("")))
 }
 
-fn has_condition(cluster: &SecureCluster, kind: &str) -> bool {
+fn has_condition(cluster: &LocalCluster, kind: &str) -> bool {
     let status = cluster.environment.json(["status", "--json"]);
     status["conditions"].as_array().into_iter().flatten().any(|condition| condition["kind"] == kind)
 }
 
 /// Restores a standby into the directory of the server `s9`.
-fn restore(cluster: &mut SecureCluster, key: &str) -> Outcome {
+fn restore(cluster: &mut LocalCluster, key: &str) -> Outcome {
     let address = cluster.address("s9");
     let paths = [cluster.environment.path("target"), cluster.environment.path(key), cluster.data("s9")];
     let [target, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
@@ -112,7 +112,7 @@ mod platforms {
     #[test]
     fn credentials_reach_neither_other_tenants_nor_nodes_without_a_task() {
         let s3 = S3Server::start();
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         cluster.join(&["n1"]);
         for (name, value) in [("id", S3Server::ACCESS_KEY), ("key", S3Server::SECRET_KEY)] {
             cluster.environment.write("value", value);

@@ -43,7 +43,7 @@ fn a_closure_conforms() {
 
 mod platforms {
     use super::*;
-    use crate::common::secure::{SecureCluster, wait_for};
+    use crate::common::secure::{LocalCluster, wait_for};
 
     #[test]
     fn a_podman_that_hangs_once_passes_its_check_in_time() {
@@ -52,7 +52,7 @@ mod platforms {
             PATH=${PATH#*:} exec podman "$@""#;
         require::root();
         require::programs(&["podman", "nft"]);
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let token = cluster.token(&["auth", "join-token", "create"]);
         cluster.environment.write("bin/podman", PODMAN);
         cluster.agent_after(

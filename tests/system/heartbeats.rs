@@ -11,10 +11,10 @@ use icefield_lab::require;
 use icefield_pki::ExpectedPeer;
 use icefield_spec::{Name, Timestamp};
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 
 /// Returns true if the agent of `node` sends anything to the server at `address` within a second and a half.
-fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
+fn talks_to(cluster: &LocalCluster, node: &str, address: &str) -> bool {
     let sockets = Command::new("ss").args(["-HOtinp", "dst", address]).output().unwrap().stdout;
     let own = format!("pid={},", cluster.pid(node));
     String::from_utf8_lossy(&sockets).lines().filter(|socket| socket.contains(&own)).any(|socket| {
@@ -26,7 +26,7 @@ fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
 #[test]
 fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
     require::program("ss");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let nodes = ["n1", "n2", "n3", "n4"];
     cluster.add_server("s2");
     cluster.add_server("s3");
@@ -58,8 +58,8 @@ fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
 }
 
 /// Opens a stream with the certificate of a node whose agent is dead. Returns the error for its first heartbeat after `exclude`.
-fn rejection_after(exclude: impl FnOnce(&SecureCluster)) -> String {
-    let mut cluster = SecureCluster::start();
+fn rejection_after(exclude: impl FnOnce(&LocalCluster)) -> String {
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
     let keyring = Keyring::new(IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap());
@@ -97,7 +97,7 @@ fn an_open_connection_of_a_machine_excluded_from_a_rotation_is_denied() {
 
 #[test]
 fn a_duplicate_agent_starts_a_singleton_only_after_the_first_has_stopped() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let seconds = format!("100{}.5", std::process::id());
     let service =

@@ -11,7 +11,7 @@ use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
 use icefield_pki::ExpectedPeer;
 use serde_json::{Value, json};
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{self, all_healthy};
 
 const FILE: &str = r#"
@@ -40,7 +40,7 @@ fn say(directory: &Path, url: &str, heartbeats: impl Iterator<Item = Value>) -> 
 
 #[test]
 fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
     let directory = cluster.data("n1");
@@ -134,7 +134,7 @@ fn answer(stream: TcpStream, status: &str) -> std::io::Result<String> {
 
 #[test]
 fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let (url, sent) = collector();
     cluster.kill("s1");
     cluster.server("s1", &["--audit-to", &url]);

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::log_server::{LogServer, SinkBehavior, syslog_tcp, syslog_udp};
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy};
 
 /// Returns a service that writes the numbered lines of the file `NAME.lines` as they are added to it.
@@ -120,7 +120,7 @@ log_sink("own", command([{command:?}]), services = ["db"])
 }
 
 /// Returns the messages of events about the log sink "central".
-fn events(cluster: &SecureCluster) -> Vec<String> {
+fn events(cluster: &LocalCluster) -> Vec<String> {
     let answer = cluster.environment.json(["events", "--json"]);
     let events = answer["events"].as_array().unwrap().iter().filter(|event| event["subject"] == "log sink central");
     events.map(|event| event["message"].as_str().unwrap().to_owned()).collect()
@@ -129,7 +129,7 @@ fn events(cluster: &SecureCluster) -> Vec<String> {
 #[test]
 fn a_faulty_sink_eventually_receives_every_line() {
     let loki = LogServer::start();
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let file = format!(
         "cluster(\"test\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\n{}log_sink(\"central\", loki(\"http://{}\"))\n",
@@ -140,13 +140,13 @@ fn a_faulty_sink_eventually_receives_every_line() {
     let apply = ["apply", file.to_str().unwrap(), "--yes"];
     cluster.environment.ok(apply);
     cluster.until("web runs", &["status", "--json"], all_healthy);
-    let write = |cluster: &SecureCluster, numbers| write(&cluster.environment, "web", numbered(numbers));
+    let write = |cluster: &LocalCluster, numbers| write(&cluster.environment, "web", numbered(numbers));
     write(&cluster, 0..100);
     wait_for("the first lines", || loki_lines(&loki).len() == 100);
 
     loki.set(SinkBehavior::Busy);
     write(&cluster, 100..200);
-    let note = |cluster: &SecureCluster| cluster.environment.ok(["status"]);
+    let note = |cluster: &LocalCluster| cluster.environment.ok(["status"]);
     wait_for("the status tells", || note(&cluster).contains("log sink central is failing: "));
     assert!(note(&cluster).contains("503 Service Unavailable: busy"), "{}", note(&cluster));
     // The restarted agent resumes where it left off.

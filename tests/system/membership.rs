@@ -8,10 +8,10 @@ use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring, KeyringCo
 use icefield_pki::ExpectedPeer;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 
 /// Joins a new server, in place of `replaces` if that is given, and waits until it is a voter.
-fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&str>) {
+fn join(cluster: &mut LocalCluster, by: &str, server: &str, replaces: Option<&str>) {
     let url = cluster.url(by);
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let mut arguments = vec!["--join", &url, "--token", &token];
@@ -20,7 +20,7 @@ fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&s
     wait_until_voter(cluster, server);
 }
 
-fn wait_until_voter(cluster: &SecureCluster, server: &str) {
+fn wait_until_voter(cluster: &LocalCluster, server: &str) {
     cluster.until(&format!("{server} votes"), &["cluster", "member", "list", "--json"], |answer| {
         servers(answer).any(|one| one["name"] == server && one["voter"] == true && one["reachable"] == true)
     });
@@ -30,7 +30,7 @@ fn servers(answer: &Value) -> impl Iterator<Item = &Value> {
     answer["servers"].as_array().into_iter().flatten()
 }
 
-fn leader(cluster: &SecureCluster) -> String {
+fn leader(cluster: &LocalCluster) -> String {
     let answer = cluster.until("a server leads", &["cluster", "member", "list", "--json"], |answer| {
         servers(answer).any(|one| one["leader"] == true)
     });
@@ -39,7 +39,7 @@ fn leader(cluster: &SecureCluster) -> String {
 }
 
 /// Applies a new revision of the service, and waits until the node runs it.
-fn deploy(cluster: &SecureCluster, number: usize) {
+fn deploy(cluster: &LocalCluster, number: usize) {
     let file = format!(
         "cluster(\"shop\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\nservice(\"web\", run = exec([\"sleep\", \"{}\"]))\n",
         1_000 + number
@@ -52,7 +52,7 @@ fn deploy(cluster: &SecureCluster, number: usize) {
 fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
     /// More notes than the 5,000 log entries after which a snapshot is made.
     const NOTES: usize = 5_200;
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let login: Value =
         serde_json::from_slice(&fs::read(cluster.environment.path("home/cluster.json")).unwrap()).unwrap();
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
@@ -83,7 +83,7 @@ fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
 
 #[test]
 fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     // The log of a restored cluster begins with a snapshot.
     let paths = [cluster.environment.path("backup"), cluster.environment.path("backup.key"), cluster.data("s1")];
     let [backup, key, data] = paths.each_ref().map(|path| path.to_str().unwrap());
@@ -106,7 +106,7 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
 
 #[test]
 fn a_leader_restarted_at_a_new_address_rejoins() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);
     let moved = leader(&cluster);
@@ -144,14 +144,14 @@ mod platforms {
 
     #[test]
     fn all_servers_are_replaced_one_by_one_and_clients_stay_connected() {
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
         // The node and the user know only the first server.
         cluster.agent("n1", &["s1"], &["--join", &token]);
         join(&mut cluster, "s1", "s2", None);
         join(&mut cluster, "s1", "s3", None);
         deploy(&cluster, 0);
-        let knows = |cluster: &SecureCluster, server: &str| {
+        let knows = |cluster: &LocalCluster, server: &str| {
             let url = cluster.url(server);
             let known = cluster.data("n1").join("servers.json");
             wait_for(&format!("the node to know {server}"), || {

@@ -14,7 +14,7 @@ use icefield_spec::Name;
 use serde_json::Value;
 
 use crate::common::all_healthy;
-use crate::common::secure::{SecureCluster, fetch, wait_for};
+use crate::common::secure::{LocalCluster, fetch, wait_for};
 
 /// A service on every node. Its program needs another path of the store.
 const FILE: &str = r#"
@@ -62,7 +62,7 @@ impl Drop for Origin {
 }
 
 struct Shop {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
     trusted: String,
     file: PathBuf,
 }
@@ -71,7 +71,7 @@ impl Shop {
     /// Starts a cluster.
     fn new() -> Self {
         require::program("nix");
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let at = |name: &str| cluster.environment.path(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         cluster.environment.set("ICEFIELD_NIX_STORE", store);
@@ -176,7 +176,7 @@ fn nodes_get_closures_from_each_other_when_the_cache_is_gone() {
     let keyring = Keyring::new(held.clone());
     let peer = keyring.http(HttpOptions::default(), ExpectedPeer::Node(Name::new("n1").unwrap()));
     assert_eq!(fetch(&peer, &asked, None).0, 200);
-    let other_cluster = SecureCluster::start();
+    let other_cluster = LocalCluster::start();
     let foreign = IdentityDirectory::new(other_cluster.data("s1")).load().unwrap().unwrap().credential.unwrap();
     drop(other_cluster);
     for credential in [None, Some(foreign)] {

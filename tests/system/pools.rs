@@ -12,7 +12,7 @@ use icefield_provision::boot::ClockCheck;
 use icefield_spec::{MachineFacts, Millis, Timestamp};
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{all_healthy, get, replicas};
 
 const FILE: &str = r#"
@@ -22,19 +22,19 @@ pool("web", count = 40, base = "std", cpu = 1, memory = "1GiB")
 pool("db", count = 2, base = "std", cpu = 1, memory = "1GiB", labels = {"zone": "declared"})
 "#;
 
-fn start() -> SecureCluster {
-    let cluster = SecureCluster::start();
+fn start() -> LocalCluster {
+    let cluster = LocalCluster::start();
     apply(&cluster, "");
     cluster
 }
 
-fn apply(cluster: &SecureCluster, more: &str) {
+fn apply(cluster: &LocalCluster, more: &str) {
     let file = cluster.environment.write("icefield.star", &format!("{FILE}{more}"));
     cluster.environment.ok(["apply", "--yes", "--no-wait", file.to_str().unwrap()]);
 }
 
 /// Starts the machine `name` with the seed in a directory of `seeds`. Its disk and its DMI data are directories of the same name.
-fn boot(cluster: &mut SecureCluster, name: &str, seed: &str) {
+fn boot(cluster: &mut LocalCluster, name: &str, seed: &str) {
     let at = |path: String| cluster.environment.path(&path).into_os_string();
     let mut arguments = ["machine", "join", "--no-setup", "--port", "0"].map(Into::into).to_vec();
     arguments.extend([
@@ -51,11 +51,11 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
-fn wait_for_output(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
+fn wait_for_output(cluster: &LocalCluster, name: &str, text: &str, times: usize) {
     wait_for(&format!("{name} to say {text:?}"), || cluster.read_log(name).matches(text).count() >= times);
 }
 
-fn node(cluster: &SecureCluster, name: &str) -> Value {
+fn node(cluster: &LocalCluster, name: &str) -> Value {
     let answer = cluster.environment.json(["node", "list", "--json"]);
     answer["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).unwrap().clone()
 }
@@ -74,7 +74,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Sends all requests concurrently. Returns the assigned name or the error for each.
-fn enroll(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
+fn enroll(cluster: &LocalCluster, requests: &[EnrollRequest]) -> Vec<String> {
     block_on(futures_util::future::join_all(requests.iter().map(|request| async {
         let authority = request.token.parse::<JoinToken>().unwrap().authority();
         let client =
@@ -87,7 +87,7 @@ fn enroll(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
     })))
 }
 
-fn pool_token(cluster: &SecureCluster, pool: &str, limit: &str, valid: &str) -> JoinToken {
+fn pool_token(cluster: &LocalCluster, pool: &str, limit: &str, valid: &str) -> JoinToken {
     cluster.token(&["auth", "join-token", "create", "--pool", pool, "--limit", limit, "--ttl", valid]).parse().unwrap()
 }
 

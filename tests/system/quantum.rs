@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, example, replicas};
 
 fn words(text: &str) -> Vec<String> {
@@ -33,7 +33,7 @@ fn assert_nothing_is_left(environment: &TestEnvironment) {
 
 #[test]
 fn a_tenant_runs_a_split_circuit_within_its_quota() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let fleet = r#"cluster("lab")
 node("n1", cpu = 4, memory = "2GiB")
 node("n2", cpu = 4, memory = "2GiB")

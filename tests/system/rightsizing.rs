@@ -6,7 +6,7 @@ use icefield_lab::require;
 use icefield_spec::{Bytes, Cpu};
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, request_with, service};
 
 /// A program that holds as many MiB as the file in its argument says.
@@ -30,7 +30,7 @@ while True:
 ";
 
 /// Starts `web`, which runs [`HOG`] with the file `load`.
-fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster<'e> {
+fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster {
     let program = environment.write("hog.py", HOG);
     let load = environment.write("load", "1");
     let text = format!(
@@ -125,12 +125,12 @@ service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu 
 
 #[test]
 fn a_pool_scales_up_for_replicas_and_drains_machines_before_terminating_them() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let text = r#"cluster("c")
 pool("web", count = 2, cpu = 1, memory = "1GiB")
 service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), update = rolling(healthy_for = "0s"))"#;
     let file = cluster.environment.write("icefield.star", text);
-    let apply = |cluster: &SecureCluster, cpu: &str| {
+    let apply = |cluster: &LocalCluster, cpu: &str| {
         cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait", "-D", &format!("cpu={cpu}")]);
     };
     apply(&cluster, "500m");
@@ -144,7 +144,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
     let arguments = ["machine", "autoscale", "web", "--scale-down-delay", "2s", "--start", &start, "--stop", &stop];
     cluster.spawn("scaler", arguments.map(Into::into).into());
     let mut running = std::collections::BTreeSet::new();
-    let mut until_it_has = |cluster: &mut SecureCluster, machines: usize| {
+    let mut until_it_has = |cluster: &mut LocalCluster, machines: usize| {
         wait_for(&format!("{machines} machines"), || {
             for node in ["web-1", "web-2"] {
                 match fs::read_to_string(switches.join(node)) {

@@ -76,7 +76,7 @@ fn file(environment: &TestEnvironment, name: &str, version: &str, update: &str) 
     environment.write(name, &text)
 }
 
-fn start<'a>(environment: &'a TestEnvironment, update: &str) -> DevCluster<'a> {
+fn start<'a>(environment: &'a TestEnvironment, update: &str) -> DevCluster {
     DevCluster::start(environment, &file(environment, "watched.star", "v1", update), None)
 }
 
@@ -104,7 +104,7 @@ struct Caller {
 }
 
 impl Caller {
-    fn start(cluster: &DevCluster<'_>) -> Self {
+    fn start(cluster: &DevCluster) -> Self {
         let dns: SocketAddr = cluster.running()["nodes"][0]["dns"].as_str().unwrap().parse().unwrap();
         let ends = Arc::new(AtomicBool::new(false));
         let calls = Arc::new(AtomicU64::new(0));
@@ -157,7 +157,7 @@ fn call(dns: SocketAddr, dns_use: DnsUse, over: &AtomicBool, calls: &AtomicU64) 
     failures
 }
 
-fn endpoints(cluster: &DevCluster<'_>) -> Option<Vec<String>> {
+fn endpoints(cluster: &DevCluster) -> Option<Vec<String>> {
     let body = cluster.get("/v1/services/web/endpoints")?;
     let answer: Value = serde_json::from_str(&body).ok()?;
     let url = |one: &Value| Some(format!("http://{}:{}/", one["address"].as_str()?, one["ports"]["http"]));
@@ -165,7 +165,7 @@ fn endpoints(cluster: &DevCluster<'_>) -> Option<Vec<String>> {
 }
 
 /// Returns the distinct responses of all replicas in service discovery.
-fn answers(cluster: &DevCluster<'_>) -> Vec<String> {
+fn answers(cluster: &DevCluster) -> Vec<String> {
     let mut answers: Vec<String> = endpoints(cluster).unwrap().iter().filter_map(|url| get(url)).collect();
     answers.sort();
     answers.dedup();

@@ -8,17 +8,17 @@ use icefield_lab::require;
 use serde_json::{Value, json};
 
 use crate::common::output;
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{Outcome, TestEnvironment, all_healthy, example};
 
 /// A cluster, and the machines that the example makes for it.
 struct FakeCloud {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
 }
 
 impl FakeCloud {
     fn start(more: &str) -> Self {
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let own = Path::new(env!("CARGO_BIN_EXE_icefield")).parent().unwrap().display();
         cluster.environment.set("PATH", format!("{own}:{}", std::env::var("PATH").unwrap()));
         let text = fs::read_to_string(example("pretend-cloud/icefield.star")).unwrap();
@@ -73,7 +73,7 @@ fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     assert!(refused.code == Some(1) && refused.stderr.contains("web-1 has the data of db/0"), "{refused:#?}");
 
     // In a new cluster, the machine looks as if it had never joined.
-    let other = SecureCluster::start();
+    let other = LocalCluster::start();
     let token = fs::read_to_string(other.data("s1").join("admin-token")).unwrap();
     let shrink = ["machine", "apply", "--yes", "-Dcount=0", "--server", &other.url("s1")];
     let elsewhere = cloud.cluster.run_as(token.trim(), &shrink);

@@ -13,7 +13,7 @@ use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
 
 use crate::common::Outcome;
-use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
+use crate::common::secure::{LocalCluster, fetch, get_as, wait_for};
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -38,7 +38,7 @@ fn refusal<T>(answer: Result<T, icefield_client::ClientError>) -> String {
 }
 
 /// Waits until the server at `url` gives a node its secrets, which only that node may read.
-fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
+fn wait_for_node(cluster: &LocalCluster, node: &str, url: &str) {
     let directory = cluster.data(node);
     let path = format!("{url}/v1/nodes/{node}/secrets");
     wait_for(node, || directory.join("identity.pem").exists() && get_as(&directory, &path).0 == 200);
@@ -46,7 +46,7 @@ fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
 
 /// Decrypts the certificate authority. An admin who creates a backup with its key can do that, and so can a thief who
 /// has both.
-fn stolen_ca(cluster: &SecureCluster) -> CertificateAuthority {
+fn stolen_ca(cluster: &LocalCluster) -> CertificateAuthority {
     let backup = cluster.environment.path("stolen");
     cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     let text = fs::read_to_string(&backup).unwrap();
@@ -60,7 +60,7 @@ fn stolen_ca(cluster: &SecureCluster) -> CertificateAuthority {
 
 #[test]
 fn a_stolen_ca_key_does_not_allow_impersonation() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.add_server("s2");
     let url = cluster.url("s1");
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
@@ -133,7 +133,7 @@ fn a_stolen_ca_key_does_not_allow_impersonation() {
 
 #[test]
 fn a_removed_server_is_rejected_by_agents_and_the_cli() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.add_server("s2");
     cluster.add_server("s3");
     let port = cluster.address("agent").rsplit_once(':').unwrap().1.to_owned();
@@ -148,7 +148,7 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     };
     wait_for("the agent", || agent().0 == 200);
     let third = cluster.url("s3");
-    let ask = |cluster: &SecureCluster| -> Outcome {
+    let ask = |cluster: &LocalCluster| -> Outcome {
         cluster.environment.run(["--server", &third, "cluster", "member", "list"])
     };
     cluster.environment.ok(["login", &cluster.url("s1"), "--token", admin_token(&cluster).trim()]);
@@ -205,13 +205,13 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     assert!(!cluster.environment.ok(["node", "list"]).contains("n9"));
 }
 
-fn admin_token(cluster: &SecureCluster) -> String {
+fn admin_token(cluster: &LocalCluster) -> String {
     fs::read_to_string(cluster.data("s1").join("admin-token")).unwrap()
 }
 
 #[test]
 fn a_backup_without_its_key_is_restored_with_a_new_ca() {
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);
     let url = cluster.url("s1");
@@ -223,7 +223,7 @@ fn a_backup_without_its_key_is_restored_with_a_new_ca() {
     cluster.kill("n1");
     cluster.kill("s1");
 
-    let restore = |cluster: &mut SecureCluster, server: &str, more: &[&str]| {
+    let restore = |cluster: &mut LocalCluster, server: &str, more: &[&str]| {
         let address = cluster.address(server);
         let data = cluster.data(server);
         let arguments =
@@ -268,7 +268,7 @@ fn a_backup_without_its_key_is_restored_with_a_new_ca() {
 
 #[test]
 fn an_agent_leaves_the_directory_of_a_server_alone() {
-    let cluster = SecureCluster::start();
+    let cluster = LocalCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let directory = cluster.data("s1");
     let url = cluster.url("s1");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use icefield_lab::write_script;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 
 const FILE: &str = r#"
 cluster("shop", lease = "5s")
@@ -19,8 +19,8 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", run = exec(["sleep",
 "#;
 
 /// Starts a cluster with the nodes n1 and n2. The database and the website run on n1.
-fn cluster() -> SecureCluster {
-    let mut cluster = SecureCluster::start();
+fn cluster() -> LocalCluster {
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1", "n2"]);
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
@@ -29,7 +29,7 @@ fn cluster() -> SecureCluster {
 }
 
 /// Returns the processes of a service's healthy replicas, by node.
-fn replicas(cluster: &SecureCluster, service: &str) -> BTreeMap<String, u64> {
+fn replicas(cluster: &LocalCluster, service: &str) -> BTreeMap<String, u64> {
     let status = cluster.environment.json(["status", "--json"]);
     let services = status["services"].as_array().unwrap();
     let service = services.iter().find(|one| one["name"] == service).unwrap();
@@ -37,14 +37,14 @@ fn replicas(cluster: &SecureCluster, service: &str) -> BTreeMap<String, u64> {
     healthy.map(|one| (one["node"].as_str().unwrap().to_owned(), one["pid"].as_u64().unwrap())).collect()
 }
 
-fn events(cluster: &SecureCluster, subject: &str) -> Vec<String> {
+fn events(cluster: &LocalCluster, subject: &str) -> Vec<String> {
     let answer = cluster.environment.json(["events", "--json"]);
     let events = answer["events"].as_array().unwrap().iter().filter(|event| event["subject"] == subject);
     events.map(|event| event["message"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Waits until n1 is in this state.
-fn until_it_is(cluster: &SecureCluster, state: &str) {
+fn until_it_is(cluster: &LocalCluster, state: &str) {
     cluster
         .until(&format!("n1 is {state}"), &["node", "list", "--json"], |answer| answer["nodes"][0]["state"] == state);
 }
@@ -67,7 +67,7 @@ fn replicas_survive_an_agent_upgrade() {
 #[test]
 fn replicas_pinned_to_a_lost_node_are_readopted() {
     let mut cluster = cluster();
-    let pinned = |cluster: &SecureCluster| ["db", "log"].map(|service| replicas(cluster, service));
+    let pinned = |cluster: &LocalCluster| ["db", "log"].map(|service| replicas(cluster, service));
     let before = pinned(&cluster);
     let start = Instant::now();
     cluster.kill("n1");

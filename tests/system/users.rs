@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use icefield_lab::require;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 use crate::common::{DevCluster, TestEnvironment, all_healthy};
 
 /// PostgreSQL refuses to run as root, and looks up the name of its user.
@@ -31,7 +31,7 @@ service("db", cpu = "100m", memory = "256MiB",
 fn a_database_runs_on_its_volume() {
     require::root();
     require::program("psql");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let file = cluster.environment.write("icefield.star", FILE);
     let apply = || cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);

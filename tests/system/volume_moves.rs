@@ -7,7 +7,7 @@ use std::process::Command;
 use icefield_lab::require;
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 
 const NODES: &str = r#"
 cluster("shop", lease = "2s")
@@ -26,12 +26,12 @@ fn database(name: &str, volume: &str) -> String {
 }
 
 struct Shop {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
 }
 
 impl Shop {
     fn start(declared: &str) -> Self {
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         cluster.join(&["n1", "n2"]);
         let shop = Self { cluster };
         shop.apply(declared);

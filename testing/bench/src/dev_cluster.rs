@@ -1,29 +1,21 @@
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use icefield_api::Status;
 use icefield_client::Client;
+use icefield_lab::cluster::{self, TestEnvironment, WAIT_TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::{Common, Failure};
 
-/// A dev cluster with its own home directory. It is stopped when this value is dropped.
+/// A dev cluster, and a client that follows its status without polling.
 pub(crate) struct DevCluster {
-    binary: PathBuf,
-    home: TempDir,
-    /// Additional environment variables of all its commands.
-    variables: Vec<(String, String)>,
+    cluster: cluster::DevCluster,
     /// A client of the cluster.
     pub(crate) client: Client,
     /// The time that the start took: from the command until all replicas were healthy.
     pub(crate) start: Duration,
 }
-
-/// The timeout when waiting for a cluster state.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl DevCluster {
     /// Starts the example `name` and waits until all its replicas are healthy.
@@ -39,10 +31,9 @@ impl DevCluster {
     /// Like [`of`](Self::of), with additional environment variables for every command.
     pub(crate) fn with(common: &Common, path: &Path, variables: Vec<(String, String)>) -> Result<Self, Failure> {
         let mut cluster = Self::without_client(binary(common)?, path, variables)?;
-        let status = cluster.run(&["status".as_ref(), "--json".as_ref()])?;
-        let status: Value = serde_json::from_slice(&status.stdout)?;
+        let status = cluster.status();
         let servers = status["servers"].as_array().ok_or("the status names no servers")?;
-        let token = std::fs::read_to_string(cluster.data()?.join("token"))?.parse()?;
+        let token = std::fs::read_to_string(cluster.directory().join("token"))?.parse()?;
         let servers = servers.iter().filter_map(|server| server["api"].as_str()).map(str::to_owned);
         cluster.client = Client::local(&token, servers);
         Ok(cluster)
@@ -54,42 +45,16 @@ impl DevCluster {
         path: &Path,
         variables: Vec<(String, String)>,
     ) -> Result<Self, Failure> {
-        let home = tempfile::tempdir()?;
+        let mut environment = TestEnvironment::of(&binary);
+        variables.into_iter().for_each(|(name, value)| environment.set(&name, value));
         let began = Instant::now();
-        let mut cluster = Self { binary, home, variables, client: Client::new([]), start: Duration::ZERO };
-        cluster.run(&["dev".as_ref(), path.as_os_str(), "--detach".as_ref()])?;
-        cluster.start = began.elapsed();
-        Ok(cluster)
+        let cluster = cluster::DevCluster::start(&environment, &std::path::absolute(path)?, None);
+        Ok(Self { cluster, client: Client::new([]), start: began.elapsed() })
     }
 
     /// Runs `icefield` with these arguments against this cluster.
-    pub(crate) fn run(&self, arguments: &[&std::ffi::OsStr]) -> Result<Output, Failure> {
-        let output = Command::new(&self.binary)
-            .args(arguments)
-            .env("ICEFIELD_HOME", self.home.path())
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .output()?;
-        if output.status.success() {
-            return Ok(output);
-        }
-        Err(format!("icefield {arguments:?} failed: {}", String::from_utf8_lossy(&output.stderr)).into())
-    }
-
-    /// Reads `dev.json`, which lists the cluster's processes.
-    pub(crate) fn processes(&self) -> Result<Value, Failure> {
-        Ok(serde_json::from_slice(&std::fs::read(self.data()?.join("dev.json"))?)?)
-    }
-
-    /// Returns the cluster's data directory.
-    pub(crate) fn data(&self) -> Result<PathBuf, Failure> {
-        for entry in std::fs::read_dir(self.home.path().join("dev"))? {
-            let directory = entry?.path();
-            if directory.join("dev.json").exists() {
-                return Ok(directory);
-            }
-        }
-        Err("the dev cluster has no dev.json".into())
+    pub(crate) fn run(&self, arguments: &[&std::ffi::OsStr]) -> Result<String, Failure> {
+        Ok(self.environment.try_run(arguments)?)
     }
 
     /// Waits until `condition` is true of the cluster's status, and returns that status.
@@ -111,10 +76,11 @@ impl DevCluster {
     }
 }
 
-impl Drop for DevCluster {
-    fn drop(&mut self) {
-        // Errors are ignored, because a destructor cannot report them.
-        let _ = self.run(&["dev".as_ref(), "--stop".as_ref()]);
+impl std::ops::Deref for DevCluster {
+    type Target = cluster::DevCluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.cluster
     }
 }
 

@@ -174,7 +174,7 @@ fn question(name: &str) -> Result<Vec<u8>, Failure> {
 
 async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
-    let running = cluster.processes()?;
+    let running = cluster.running();
     let dns = running["nodes"].as_array().and_then(|nodes| nodes.last()).and_then(|node| node["dns"].as_str());
     let dns: SocketAddr = dns.ok_or("the dev cluster reports no DNS address")?.parse()?;
     let mut times = Vec::new();

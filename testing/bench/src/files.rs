@@ -1,6 +1,5 @@
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -9,9 +8,8 @@ use icefield_cache::{Packages, StoreDir, StorePath};
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Package, Run, Service, Spec, Unit};
 use serde::Serialize;
 
-use crate::dev_cluster::{all_healthy, binary};
+use crate::dev_cluster::all_healthy;
 use crate::machine::Machine as ThisMachine;
-use crate::processes::Processes;
 use crate::random::Random;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
@@ -59,7 +57,7 @@ pub(crate) async fn measure(
     }
     let packages = Packages::open(home.path().join("packages"))?;
     let path = packages.pack(&files, &mut |_| true)?;
-    let servers = ServerGroup::start(common).await?;
+    let mut servers = ServerGroup::start(common).await?;
     let package_bytes = send(&servers, &packages, &path).await?;
     let mut proxies = Vec::new();
     for address in &servers.addresses {
@@ -68,7 +66,14 @@ pub(crate) async fn measure(
     let urls: Vec<&str> = proxies.iter().map(|(url, _)| url.as_str()).collect();
     let request = ApplyRequest::unconditional(spec(nodes, &path)?);
     servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
-    let agents = agents(common, nodes, &urls, (home.path(), &servers.token_file()))?;
+    for number in 0..nodes {
+        let address = format!("127.78.{}.{}", number / 250, number % 250 + 1);
+        servers.local.agent(
+            &format!("n{number}"),
+            &[],
+            &["--address", &address, "--plain=token", "--server", &urls.join(",")],
+        );
+    }
     until(&servers, |status| status.nodes.iter().all(|node| node.state == icefield_api::NodeState::Ready)).await?;
     let sent = || proxies.iter().map(|(_, sent)| sent.load(Ordering::SeqCst)).sum::<u64>();
     let before = sent();
@@ -81,7 +86,6 @@ pub(crate) async fn measure(
     // Replicas outlive their agents, so they must be stopped first.
     servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     until(&servers, |status| status.services.is_empty()).await?;
-    drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;
     Ok(PackageDistribution {
         name: "files",
@@ -110,22 +114,6 @@ async fn send(servers: &ServerGroup, packages: &Packages, path: &StorePath) -> R
         }
         at = progress.received;
     }
-}
-
-/// Starts the agents, each with a loopback address of its own.
-fn agents(common: &Common, nodes: usize, urls: &[&str], (home, token): (&Path, &Path)) -> Result<Processes, Failure> {
-    let binary = binary(common)?;
-    let mut agents = Processes::default();
-    for number in 0..nodes {
-        let mut command = Command::new(&binary);
-        let address = format!("127.78.{}.{}", number / 250, number % 250 + 1);
-        command.args(["agent", "--node", &format!("n{number}"), "--address", &address, "--plain"]).arg(token);
-        command.arg("--data").arg(home.join(format!("n{number}")));
-        command.args(urls.iter().flat_map(|url| ["--server", url]));
-        command.args(["--die-with-parent", &std::process::id().to_string()]);
-        agents.push(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-    }
-    Ok(agents)
 }
 
 /// Returns a spec with a replica on each node.

@@ -11,12 +11,13 @@ use clap::Args;
 use icefield_kubelab::ControlPlane;
 use icefield_kubernetes::manifests::{Options, compile, keys, quantity};
 use icefield_placement::{Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
+use icefield_placement_checker::audit;
+use icefield_placement_checker::fleet::Fleet;
 use icefield_spec::{Name, Prefer, ReplicaIndex, ResolvedSpec, Spec};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::dev_cluster::binary;
-use crate::placement::checker;
 use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
@@ -234,20 +235,13 @@ pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -
     // Pods have networks of their own, and nodes no drivers.
     let demand = |service| vec![Demand { ports: BTreeMap::new(), driver: None, ..Demand::whole(service) }];
     let services = spec.services.iter().map(|(name, service)| (name.clone(), demand(service))).collect();
-    let case = checker::Case {
-        hosts: &hosts,
-        services: &services,
-        quotas: &BTreeMap::new(),
-        placement: &placement,
-        unplaced: &unplaced,
-        cold: true,
-    };
+    let fleet = Fleet { hosts, services, placement, ..Fleet::default() };
     Ok(SchedulingRun {
         seconds,
-        bound: placement.len(),
-        evicted: bound.len().saturating_sub(placement.len()),
-        cost: cost(spec, &hosts, &placement),
-        violations: checker::check(&case).count,
+        bound: fleet.placement.len(),
+        evicted: bound.len().saturating_sub(fleet.placement.len()),
+        cost: cost(spec, &fleet.hosts, &fleet.placement),
+        violations: audit(&fleet, &unplaced, true).len() as u64,
     })
 }
 

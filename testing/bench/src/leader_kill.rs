@@ -36,7 +36,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, 
         for _ in 0..10 {
             acknowledged.insert(writer.write().await?);
         }
-        let processes = cluster.processes()?;
+        let processes = cluster.running();
         let servers = processes["servers"].as_array().ok_or("no servers are running")?;
         let pid = servers.iter().find(|server| server["name"] == *leader).and_then(|server| server["pid"].as_u64());
         let began = Instant::now();
@@ -58,7 +58,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, 
 async fn all_servers_run(cluster: &DevCluster) -> Result<(), Failure> {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(30) {
-        let processes = cluster.processes()?;
+        let processes = cluster.running();
         let servers = processes["servers"].as_array().ok_or("no servers are running")?;
         if servers.iter().all(|server| server["pid"].is_u64()) {
             // The restarted server needs a moment to catch up with the log.

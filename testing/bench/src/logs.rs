@@ -142,8 +142,8 @@ async fn read(
 
 /// Returns the peak memory of the largest supervisor and of the agent, in MiB.
 fn peaks(cluster: &DevCluster) -> Result<(f64, f64), Failure> {
-    let agent = cluster.processes()?["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
-    let data = cluster.data()?;
+    let agent = cluster.running()["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
+    let data = cluster.directory();
     let mut shim: f64 = 0.0;
     for entry in fs::read_dir("/proc")? {
         let directory = entry?.path();

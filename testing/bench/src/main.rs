@@ -74,7 +74,7 @@ struct Common {
     #[arg(long, global = true, value_name = "PATH")]
     icefield: Option<PathBuf>,
     /// The directory with the examples
-    #[arg(long, global = true, value_name = "DIR", default_value = "examples")]
+    #[arg(long, global = true, value_name = "DIR", default_value = "examples", value_parser = |path: &str| std::path::absolute(path))]
     examples: PathBuf,
 }
 

@@ -1,15 +1,16 @@
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use icefield_client::Client;
+use icefield_lab::cluster::{LocalCluster, TestEnvironment};
 use icefield_pki::LocalToken;
-use tempfile::TempDir;
 
 use crate::dev_cluster::binary;
-use crate::processes::Processes;
 use crate::{Common, Failure};
+
+pub(crate) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 
 /// The token that all these servers accept.
 static TOKEN: LazyLock<LocalToken> = LazyLock::new(|| LocalToken::generate().expect("there are random numbers"));
@@ -34,12 +35,11 @@ pub(crate) fn client_of<'a>(addresses: impl IntoIterator<Item = &'a String>) -> 
 /// Three servers on loopback, each a process, started as `icefield dev` starts them. They are killed when this value is
 /// dropped.
 pub(crate) struct ServerGroup {
-    servers: Processes,
+    pub(crate) local: LocalCluster,
     /// The address that each server listens on: `127.0.0.1:PORT`.
     pub(crate) addresses: Vec<String>,
     /// A client of all three servers.
     pub(crate) client: Client,
-    home: TempDir,
 }
 
 impl ServerGroup {
@@ -50,22 +50,18 @@ impl ServerGroup {
 
     /// Like [`start`](Self::start()), with a copy of `files` in the directory of each server.
     pub(crate) async fn start_with(common: &Common, files: &[&Path]) -> Result<Self, Failure> {
-        let binary = binary(common)?;
-        let home = tempfile::tempdir()?;
-        let addresses = reserve_addresses(3)?;
-        let peers: Vec<String> =
-            addresses.iter().enumerate().map(|(at, address)| format!("--peer=s{at}=http://{address}")).collect();
-        let client = client_of(&addresses);
-        std::fs::write(home.path().join("token"), TOKEN.reveal())?;
-        let mut group = Self { servers: Processes::default(), addresses, client, home };
-        for at in 0..group.addresses.len() {
+        let mut local = LocalCluster::new(TestEnvironment::of(&binary(common)?), Ipv4Addr::LOCALHOST);
+        local.environment.write("token", token());
+        let addresses = Vec::from(SERVERS.map(|server| local.address(server)));
+        let [one, two, three] = SERVERS.map(|server| format!("--peer={server}=http://{}", local.address(server)));
+        for server in SERVERS {
             for file in files {
-                let directory = group.home.path().join(format!("s{at}"));
-                std::fs::create_dir_all(&directory)?;
-                std::fs::copy(file, directory.join(file.file_name().ok_or("a file without a name")?))?;
+                std::fs::create_dir_all(local.data(server))?;
+                std::fs::copy(file, local.data(server).join(file.file_name().ok_or("a file without a name")?))?;
             }
-            group.servers.push(server(&binary, at, &group.addresses[at], &peers, group.home.path())?);
+            local.server(server, &[&one, &two, &three, "--plain=token"]);
         }
+        let group = Self { local, client: client_of(&addresses), addresses };
         let began = Instant::now();
         loop {
             match group.client.status(None, Duration::ZERO).await {
@@ -84,38 +80,20 @@ impl ServerGroup {
         Ok(leader.api.trim_start_matches("http://").to_owned())
     }
 
-    /// Returns the file with the token that the servers accept.
-    pub(crate) fn token_file(&self) -> PathBuf {
-        self.home.path().join("token")
-    }
-
     /// Returns the number of servers that have exited.
     pub(crate) fn ended(&mut self) -> usize {
-        self.servers.iter_mut().filter_map(|server| server.try_wait().ok().flatten()).count()
+        SERVERS.iter().filter(|server| !self.local.is_running(server)).count()
     }
 
     /// Returns the servers' PIDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(Child::id).collect()
+        SERVERS.map(|server| self.local.pid(server)).into()
     }
 
     /// Returns the resident memory of each server, in KiB.
     pub(crate) fn resident_kib(&self) -> Result<Vec<u64>, Failure> {
-        self.servers.iter().map(|server| resident_kib(server.id())).collect()
+        self.pids().into_iter().map(resident_kib).collect()
     }
-}
-
-fn server(binary: &Path, at: usize, address: &str, peers: &[String], home: &Path) -> Result<Child, Failure> {
-    let mut command = Command::new(binary);
-    command
-        .args(["server", "--name", &format!("s{at}"), "--listen", address])
-        .args(peers)
-        .arg("--plain")
-        .arg(home.join("token"))
-        .arg("--data")
-        .arg(home.join(format!("s{at}")));
-    command.args(["--die-with-parent", &std::process::id().to_string()]);
-    Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?)
 }
 
 /// Reserves loopback addresses for servers.

@@ -99,7 +99,7 @@ async fn last_event(cluster: &DevCluster) -> Result<u64, Failure> {
 
 /// Returns the PIDs of all servers or of all agents.
 fn pids(cluster: &DevCluster, kind: &str) -> Result<Vec<Pid>, Failure> {
-    let processes = cluster.processes()?;
+    let processes = cluster.running();
     let all = processes[kind].as_array().ok_or_else(|| format!("no {kind} run"))?;
     let pid = |one: &serde_json::Value| Pid::from_raw(i32::try_from(one["pid"].as_u64()?).ok()?);
     Ok(all.iter().filter_map(pid).collect())

@@ -88,7 +88,7 @@ async fn gaps(cluster: &DevCluster, writer: &str, command: &[&str]) -> Result<Ve
     run(command)?;
     tokio::time::sleep(AFTER).await;
     let end = SystemTime::UNIX_EPOCH.elapsed()?;
-    let log = String::from_utf8(run(&["logs", writer, "-n", "10000"])?.stdout)?;
+    let log = run(&["logs", writer, "-n", "10000"])?;
     let writes = log.lines().filter_map(|line| Duration::try_from_secs_f64(line.parse().ok()?).ok());
     let times: Vec<Duration> =
         [start].into_iter().chain(writes.filter(|at| (start..end).contains(at))).chain([end]).collect();

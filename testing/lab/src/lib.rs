@@ -13,11 +13,11 @@
 //! - [`firecracker_main`] stands in for Firecracker where there is no KVM.
 //! - [`time`] has a real chrony, and sources of time with known errors; [`gates`] runs a gate schedule in a guest.
 //! - [`require`] fails a test that lacks root or a program.
-//!
-//! This crate knows nothing of clusters.
+//! - [`cluster`] starts clusters of local processes, and needs no root.
 
 mod busybox;
 mod ceph;
+pub mod cluster;
 mod firecracker;
 pub mod gates;
 mod guests;

@@ -9,7 +9,7 @@ use icefield_lab::require;
 use serde_json::Value;
 
 use super::output;
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{TestEnvironment, example};
 
 /// Configures Terraform to load providers from the directory next to it, and returns the path of that config.
@@ -51,7 +51,7 @@ fn the_examples_are_valid() {
 fn instances_get_their_seeds_and_another_type_replaces_them() {
     let terraform = require::program("terraform");
     let moto_server = require::program("moto_server");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     use_local_providers(&mut cluster.environment, &terraform);
     let address = icefield_lab::reserve_port().unwrap();
     let mut moto = Command::new("setpriv");

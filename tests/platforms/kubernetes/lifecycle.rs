@@ -42,7 +42,7 @@ trait Cluster {
     fn lose_node(&self, node: &str);
 }
 
-impl Cluster for (&TestEnvironment, &DevCluster<'_>) {
+impl Cluster for (&TestEnvironment, &DevCluster) {
     fn run(&self, command: &str) -> i32 {
         self.0.run(command.split(' ')).code.unwrap()
     }

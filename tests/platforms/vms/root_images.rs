@@ -8,7 +8,7 @@ use std::process::Command;
 use rustix::fs::XattrFlags;
 use serde_json::Value;
 
-use crate::common::secure::SecureCluster;
+use crate::common::secure::LocalCluster;
 use crate::common::{Outcome, TestEnvironment};
 
 const FILE: &str = r#"
@@ -84,7 +84,7 @@ fn every_format_contains_the_binary_and_no_machine_specific_state() {
 #[test]
 fn an_image_is_built_once_for_all_who_share_a_cache() {
     let mut environment = project();
-    let cluster = SecureCluster::start();
+    let cluster = LocalCluster::start();
     let token = cluster.token(&["auth", "token", "create", "images", "--role", "deployer"]);
     environment.set("ICEFIELD_SERVER", cluster.url("s1"));
     environment.set("ICEFIELD_TOKEN", token);

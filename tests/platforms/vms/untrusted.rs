@@ -8,7 +8,7 @@ use icefield_lab::{Hosts, TestKernel, require};
 
 use super::microvms::cache;
 use crate::common::git::{NIX_IN_SANDBOX, Pusher, example_flake, nixpkgs};
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{assert_has, service};
 
 /// Its build prints which of the server's ports it can connect to.
@@ -30,7 +30,7 @@ fn untrusted_code_runs_in_vms_builds_on_its_own_node_and_stays_off_the_server() 
     let of_nixos = TestKernel::generic(cache());
     let hosts = Hosts::new(2).unwrap();
     Hosts::enter(&hosts.namespace(1)).unwrap();
-    let mut cluster = SecureCluster::start_at(Hosts::address(1));
+    let mut cluster = LocalCluster::start_at(Hosts::address(1));
     let environment = &mut cluster.environment;
     environment.use_own_store();
     environment.set("NIX_CONFIG", NIX_IN_SANDBOX);

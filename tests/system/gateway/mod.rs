@@ -62,7 +62,7 @@ struct HttpResponse {
 }
 
 impl Ingress {
-    pub(crate) fn all(cluster: &DevCluster<'_>, name: &str) -> Vec<Self> {
+    pub(crate) fn all(cluster: &DevCluster, name: &str) -> Vec<Self> {
         let status = cluster.status();
         let one = |replica: &Value| {
             let node = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == replica["node"]).unwrap();
@@ -71,7 +71,7 @@ impl Ingress {
         service(&status, name)["replicas"].as_array().unwrap().iter().map(one).collect()
     }
 
-    pub(crate) fn of(cluster: &DevCluster<'_>, name: &str) -> Self {
+    pub(crate) fn of(cluster: &DevCluster, name: &str) -> Self {
         Self::all(cluster, name).remove(0)
     }
 

@@ -24,7 +24,7 @@ fn declare_services(environment: &TestEnvironment, more: &str) -> std::path::Pat
     declare(environment, &(SERVICES.replace("PROGRAM", environment.path("backend.py").to_str().unwrap()) + more))
 }
 
-fn until_asleep(cluster: &DevCluster<'_>, names: &[&str]) {
+fn until_asleep(cluster: &DevCluster, names: &[&str]) {
     cluster.until("the services are asleep", |status| {
         let mut services = names.iter().map(|name| service(status, name));
         services.all(|service| service["replicas"].as_array().is_none_or(Vec::is_empty))

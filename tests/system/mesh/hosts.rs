@@ -9,13 +9,13 @@ use icefield_lab::{Hosts, TestImage, require};
 use serde_json::{Value, json};
 
 use super::{RULES, calls, check_rules, declare, status};
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{get, kill, service};
 
 /// The host of the server and of this test.
 const OUTSIDER: u16 = 3;
 
-fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&str]) {
+fn start_agent(cluster: &mut LocalCluster, hosts: &Hosts, node: u16, more: &[&str]) {
     let name = format!("n{node}");
     let address = Hosts::address(node).to_string();
     let own = cluster.environment.command();
@@ -37,13 +37,13 @@ fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&s
 }
 
 /// Returns the configuration of a node's proxy.
-fn config(cluster: &SecureCluster, node: &str) -> Value {
+fn config(cluster: &LocalCluster, node: &str) -> Value {
     let text = fs::read(cluster.data(node).join("private/mesh/proxy.json")).unwrap();
     serde_json::from_slice::<Value>(&text).unwrap()["mesh"].take()
 }
 
 /// True if the CAs that a node's proxy trusts have issued the certificates of all its services.
-fn has_trusted_certificates(cluster: &SecureCluster, node: &str) -> bool {
+fn has_trusted_certificates(cluster: &LocalCluster, node: &str) -> bool {
     let config = config(cluster, node);
     let authorities = cluster.environment.write("authorities.pem", config["authorities"].as_str().unwrap());
     config["local"].as_object().unwrap().values().all(|service| {
@@ -54,7 +54,7 @@ fn has_trusted_certificates(cluster: &SecureCluster, node: &str) -> bool {
 }
 
 /// Captures all packets on the link of `n2` while `traffic` runs.
-fn capture(cluster: &SecureCluster, hosts: &Hosts, traffic: impl FnOnce()) -> String {
+fn capture(cluster: &LocalCluster, hosts: &Hosts, traffic: impl FnOnce()) -> String {
     let file = cluster.environment.path("packets");
     let mut tcpdump = hosts.command(2);
     tcpdump.args(["tcpdump", "-i", "eth0", "--immediate-mode", "-U", "-w", "-"]).stderr(Stdio::piped());
@@ -70,7 +70,7 @@ fn capture(cluster: &SecureCluster, hosts: &Hosts, traffic: impl FnOnce()) -> St
 }
 
 /// Checks that a local user can neither reuse the source port of another's connection, nor hijack the port of a dead replica.
-fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value) {
+fn impostors_fail(cluster: &LocalCluster, hosts: &Hosts, db: &str, seen: &Value) {
     let user = |node, name| config(cluster, node)["local"][name]["users"][0].to_string();
     let python = |node, user: &str, script: &str| {
         let mut command = hosts.command(node);
@@ -114,7 +114,7 @@ fn traffic_is_encrypted_and_the_mesh_cannot_be_bypassed() {
     require::programs(&["ip", "nft"]);
     let hosts = Hosts::new(OUTSIDER).expect("cannot create network namespaces");
     Hosts::enter(&hosts.namespace(OUTSIDER)).unwrap();
-    let mut cluster = SecureCluster::start_at(Hosts::address(OUTSIDER));
+    let mut cluster = LocalCluster::start_at(Hosts::address(OUTSIDER));
     for node in [1, 2] {
         let token = cluster.token(&["auth", "join-token", "create"]);
         start_agent(&mut cluster, &hosts, node, &["--join", &token]);
@@ -195,7 +195,7 @@ fn containers_are_identified_and_isolated() {
     require::programs(&["podman", "/bin/busybox"]);
     let hosts = Hosts::new(OUTSIDER).expect("cannot create network namespaces");
     Hosts::enter(&hosts.namespace(OUTSIDER)).unwrap();
-    let mut cluster = SecureCluster::start_at(Hosts::address(OUTSIDER));
+    let mut cluster = LocalCluster::start_at(Hosts::address(OUTSIDER));
     let token = cluster.token(&["auth", "join-token", "create"]);
     start_agent(&mut cluster, &hosts, 1, &["--join", &token]);
     TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use icefield_lab::require;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{assert_has, output};
 
 const FILE: &str = r#"
@@ -16,7 +16,7 @@ node("n1", base = "std", cpu = 2, memory = "1GiB")
 node("n2", base = "std", cpu = 2, memory = "1GiB")
 "#;
 
-fn declare(cluster: &SecureCluster, parts: &str) {
+fn declare(cluster: &LocalCluster, parts: &str) {
     let module =
         format!("{{ pkgs, ... }}: let package = name: pkgs.writeText name name; in {{ parts = {{ {parts} }}; }}");
     cluster.environment.write("shop/host.nix", &module);
@@ -26,7 +26,7 @@ fn declare(cluster: &SecureCluster, parts: &str) {
 fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     require::root();
     require::programs(&["nix", "unshare"]);
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.environment.use_own_store();
     // This stands for a cache.nixos.org behind a firewall.
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();

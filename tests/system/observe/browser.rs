@@ -6,7 +6,7 @@ use std::process::Command;
 
 use icefield_lab::require;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, Outcome, TestEnvironment, example};
 
 /// Runs a script with the command `icefield` of `environment`, and with further arguments.
@@ -26,9 +26,9 @@ fn run_script(name: &str, environment: &TestEnvironment, arguments: &[&str]) {
 }
 
 /// Starts a cluster whose server trusts the certificate that `provider.mjs` uses.
-fn cluster_for_sso() -> SecureCluster {
+fn cluster_for_sso() -> LocalCluster {
     require::programs(&["chromium", "node", "openssl"]);
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let arguments = "req -x509 -newkey rsa:2048 -nodes -keyout provider.key -out provider.pem -subj /CN=provider \
                      -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
     let openssl = Command::new("openssl").args(arguments.split(' ')).current_dir(cluster.environment.path("")).output();
@@ -50,7 +50,7 @@ fn users_log_in_get_their_roles_and_are_safe_from_tenant_xss() {
 #[test]
 fn an_owner_sees_restarts_and_rolls_back_an_application_and_others_cannot() {
     require::programs(&["chromium", "node", "openssl", "git", "bwrap", "slirp4netns", "restic", "python3", "curl"]);
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let server = cluster.url("s1");
     let endpoint = cluster.address("git");

@@ -8,7 +8,7 @@ use icefield_lab::require;
 use serde_json::Value;
 
 use super::{Helper, busy_service};
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{get, request_with};
 
 /// The metrics that the dashboards "Kubernetes / Views" ask for, besides those of node_exporter. Ingresses, autoscalers and network
@@ -40,8 +40,8 @@ slo("there", service = "db", objective = 99.5)
 "#;
 
 /// Starts the cluster, and a Prometheus at `address` with what the commands write.
-fn start(address: &str) -> (SecureCluster, Helper) {
-    let mut cluster = SecureCluster::start();
+fn start(address: &str) -> (LocalCluster, Helper) {
+    let mut cluster = LocalCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server("s2", &["--join", &cluster.url("s1"), "--token", &token]);
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{busy_service, slos};
 use crate::common::log_server::{LogServer, SinkBehavior};
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment};
 
 /// Starts an SMTP server that accepts everything. Returns its address and a transcript of its input.
@@ -145,7 +145,7 @@ mod platforms {
     #[test]
     fn an_slo_at_risk_alerts_by_webhook_mail_and_command() {
         require::program("python3");
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let hook = LogServer::start();
         let (mail_address, mail) = mail_server();
         let program = cluster.environment.write("alerts/keep", "#!/bin/sh\ncat >> \"$1\"\n");

@@ -43,13 +43,13 @@ impl Drop for Forge {
 
 /// A GitOps source with its webhook.
 pub(super) struct GitOpsFixture<'a> {
-    cluster: &'a DevCluster<'a>,
+    cluster: &'a DevCluster,
     hook: String,
 }
 
 impl<'a> GitOpsFixture<'a> {
     /// Adds a GitOps source with such a long poll interval that only the webhook triggers syncs.
-    pub(super) fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
+    pub(super) fn begin(cluster: &'a DevCluster, url: &str, more: &[&str]) -> Self {
         let said = cluster.environment.ok([&["gitops", url, "--interval", "1h"], more].concat());
         let path = said.split_whitespace().find(|word| word.starts_with("/hooks/")).unwrap();
         Self { cluster, hook: format!("http://127.0.0.1:{}{path}", cluster.running()["git"]["http"]) }

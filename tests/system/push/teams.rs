@@ -11,14 +11,14 @@ use icefield_lab::{TestImage, TestRegistry, require};
 use super::{assert_has, declaring};
 use crate::common::Outcome;
 use crate::common::git::Pusher;
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 
 /// The grant that the services of [`declaring`] need.
 const TRUSTED_SHOP: &str = "namespace('shop', host_processes = True)\n";
 
 /// Starts a cluster with one server and one node. `more` are further lines of the fleet's file.
-fn cluster(more: &str) -> SecureCluster {
-    let mut cluster = SecureCluster::start();
+fn cluster(more: &str) -> LocalCluster {
+    let mut cluster = LocalCluster::start();
     let fleet = cluster
         .environment
         .write("fleet.star", &format!("cluster(\"c\")\nnode(\"n1\", cpu = 4, memory = \"4GiB\")\n{more}"));
@@ -28,12 +28,12 @@ fn cluster(more: &str) -> SecureCluster {
 }
 
 /// Starts the endpoint of a server as the process `git-SERVER`, and returns its ports for SSH and HTTPS.
-fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
+fn endpoint(cluster: &mut LocalCluster, server: &str) -> [u16; 2] {
     endpoint_with(cluster, server, &[])
 }
 
 /// Like [`endpoint`], with further options of `git serve`.
-fn endpoint_with(cluster: &mut SecureCluster, server: &str, options: &[&str]) -> [u16; 2] {
+fn endpoint_with(cluster: &mut LocalCluster, server: &str, options: &[&str]) -> [u16; 2] {
     let [ssh, https] = ["ssh", "https"].map(|kind| cluster.address(&format!("{kind}-{server}")));
     let mut arguments: Vec<OsString> =
         ["git", "serve", "--server", &cluster.url(server), "--ssh", &ssh, "--https", &https].map(Into::into).into();
@@ -50,7 +50,7 @@ fn endpoint_with(cluster: &mut SecureCluster, server: &str, options: &[&str]) ->
 }
 
 /// Creates a user with a key. Returns the user and their token.
-fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
+fn user(cluster: &LocalCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
     let mut pusher = Pusher::new(&cluster.environment, name);
     pusher.port = port;
     let token =
@@ -98,7 +98,7 @@ fn keys_are_accepted_immediately_after_a_ca_rotation() {
 fn the_listener_has_no_privileges_and_cannot_pass_for_a_server() {
     require::root();
     require::program("curl");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let [_, https] = endpoint(&mut cluster, "s1");
     let accepts = |name: &str| {
         let authority = cluster.environment.write("authority.pem", &cluster.environment.ok(["git", "ca"]));
@@ -235,7 +235,7 @@ fn a_push_whose_endpoint_dies_is_rolled_back() {
     let slow = declaring("slow").replace("\"0s\"", "\"5m\"");
     anna.commit(&[("icefield.star", &slow)]);
     let mut push = anna.command(&["push", "-q", &anna.url("shop"), "main"]).spawn().unwrap();
-    let runs = |cluster: &SecureCluster, version: &str| {
+    let runs = |cluster: &LocalCluster, version: &str| {
         cluster.environment.run(["logs", "shop/web", "-n", "1"]).stdout.trim() == version
     };
     wait_for("the new release", || runs(&cluster, "slow"));

@@ -18,7 +18,7 @@ use std::process::Command;
 use icefield_lab::{Hosts, TestImage, require};
 use serde_json::{Value, json};
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{Outcome, assert_has, volume_data};
 
 /// A string that only `bank` and the operators may see.
@@ -41,7 +41,7 @@ def trusted(name, ports = [], **more):
 
 /// A server, and a node with its own network whose agent runs as root.
 struct Fleet {
-    cluster: SecureCluster,
+    cluster: LocalCluster,
     hosts: Hosts,
     tokens: BTreeMap<&'static str, String>,
 }
@@ -62,7 +62,7 @@ impl Fleet {
         require::programs(&["curl", "nft", "podman", "/bin/busybox"]);
         let hosts = Hosts::new(Self::SERVER).expect("cannot create network namespaces");
         Hosts::enter(&hosts.namespace(Self::SERVER)).unwrap();
-        let mut cluster = SecureCluster::start_at(Hosts::address(Self::SERVER));
+        let mut cluster = LocalCluster::start_at(Hosts::address(Self::SERVER));
         let mut agent = hosts.agent_command(Self::NODE);
         agent.env("DATA", cluster.data("n1"));
         agent.args(["sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);

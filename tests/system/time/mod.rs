@@ -9,7 +9,7 @@ use icefield_lab::require;
 use icefield_lab::time::{Chrony, ServerFaults, TimeServer};
 use serde_json::Value;
 
-use crate::common::secure::{SecureCluster, wait_for};
+use crate::common::secure::{LocalCluster, wait_for};
 use crate::common::{TestEnvironment, replicas};
 use crate::system::observe::{busy_service, slos};
 
@@ -43,7 +43,7 @@ telemetry(interval = "1s")
 "#;
 
 /// Joins a node whose agent queries the chrony at `address`.
-fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
+fn join(cluster: &mut LocalCluster, node: &str, address: std::net::SocketAddr) {
     let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
     let segment = cluster.environment.path(node);
     let segment = segment.join("shm0").display().to_string();
@@ -54,7 +54,7 @@ fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) 
 #[test]
 fn logs_and_deadlines_report_clock_uncertainty() {
     require::program("chronyd");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let (server, _) = rough_server();
     let chrony = Chrony::start(Chrony::free_address(), &server.line(), &[]);
     for node in ["n1", "n2"] {
@@ -81,7 +81,7 @@ fn logs_and_deadlines_report_clock_uncertainty() {
 #[test]
 fn a_clock_that_runs_fast_raises_an_alarm() {
     require::program("faketime");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     cluster.join(&["n1"]);
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     let fast = BTreeMap::from([("LD_PRELOAD".to_owned(), library), ("FAKETIME".to_owned(), "+0 x1.015".to_owned())]);
@@ -96,7 +96,7 @@ fn a_clock_that_runs_fast_raises_an_alarm() {
 fn a_server_whose_clock_was_weeks_ahead_works_again_once_it_is_corrected() {
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     require::program("faketime");
-    let mut cluster = SecureCluster::start();
+    let mut cluster = LocalCluster::start();
     let file = "cluster('c')\njob('tick', run = exec(['true']), schedule = cron('* * * * *'))";
     cluster.environment.write("icefield.star", file);
     cluster.environment.ok(["apply", "--yes"]);
@@ -126,7 +126,7 @@ mod platforms {
     #[test]
     fn a_service_runs_only_on_nodes_with_an_accurate_clock() {
         require::program("chronyd");
-        let mut cluster = SecureCluster::start();
+        let mut cluster = LocalCluster::start();
         let (first, faults) = rough_server();
         let (second, _) = rough_server();
         let late = TimeServer::start(ServerFaults { ahead: 3.0, ..faults });
@@ -146,7 +146,7 @@ mod platforms {
             r#"service("stamp", run = exec(["sleep", "600"]), require = {"clock": at_most("500ms")}, drain = "0s")"#;
         cluster.environment.write("icefield.star", &format!("{TWO_NODES}{service}"));
         cluster.environment.ok(["apply", "--yes"]);
-        let until_on = |cluster: &SecureCluster, node: Value| {
+        let until_on = |cluster: &LocalCluster, node: Value| {
             cluster
                 .until(&format!("it is on {node}"), &["status", "--json"], |status| replicas(status)[0]["node"] == node)
         };

@@ -18,7 +18,7 @@ fn compile(environment: &TestEnvironment, node: &str) -> String {
 }
 
 /// Starts a cluster whose agents ask `chrony`, without waiting for its replicas.
-fn start<'a>(environment: &'a mut TestEnvironment, chrony: &Chrony) -> (&'a TestEnvironment, DevCluster<'a>) {
+fn start<'a>(environment: &'a mut TestEnvironment, chrony: &Chrony) -> (&'a TestEnvironment, DevCluster) {
     environment.set("ICEFIELD_CHRONY", chrony.address.to_string());
     environment.set("ICEFIELD_CLOCKBOUND", environment.path("shm0").display().to_string());
     let text = fs::read_to_string(environment.path("icefield.star")).unwrap();

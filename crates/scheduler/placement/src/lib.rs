@@ -100,7 +100,8 @@ mod examples;
 #[cfg(test)]
 extern crate self as icefield_placement;
 #[cfg(test)]
-#[path = "../tests/engine/fleet.rs"]
+#[allow(unreachable_pub, reason = "as a dependency, that crate would bring a second copy of this one")]
+#[path = "../../../../testing/placement-checker/src/fleet.rs"]
 mod fleet;
 
 pub use demand::Demand;

@@ -154,10 +154,7 @@ impl Machine {
 
     /// Puts the `icefield` that Cargo has built into the machine's `PATH`. Unlike a release, it is not static, so `LD_PRELOAD` works.
     pub fn copy_dynamic_program(&self) {
-        // Tests are somewhere below target/PROFILE.
-        let test = std::env::current_exe().unwrap();
-        let built = test.ancestors().map(|directory| directory.join("icefield")).find(|program| program.is_file());
-        self.copy_program_from(&built.expect("there is no icefield: run `cargo build`"));
+        self.copy_program_from(&icefield_lab::cluster::built_program());
     }
 
     /// Puts another build of `icefield` into the machine's `PATH`.

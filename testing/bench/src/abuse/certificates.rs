@@ -60,7 +60,7 @@ enum Intruder {
 
 /// Attacks a server with TLS `requests` times.
 pub(super) async fn measure(common: &Common, requests: usize, random: &mut Random) -> Result<Certificates, Failure> {
-    let mut secured = SecureCluster::start(common, None).await?;
+    let mut secured = SecureCluster::start(common, None)?;
     let bundle = secured.client().trust().await?.bundle;
     let credentials = credentials()?;
     let over = Arc::new(AtomicBool::new(false));
@@ -107,7 +107,14 @@ pub(super) async fn measure(common: &Common, requests: usize, random: &mut Rando
     let after = secured.settled().await?;
     let memory_before_mib = before;
     let memory_after_mib = after;
-    Ok(Certificates { requests, outcomes, crashed: secured.ended(), memory_before_mib, memory_after_mib, client })
+    Ok(Certificates {
+        requests,
+        outcomes,
+        crashed: !secured.local.is_running("s1"),
+        memory_before_mib,
+        memory_after_mib,
+        client,
+    })
 }
 
 async fn attack(address: &str, bundle: &Bundle, intruder: Intruder, linger: Duration) -> String {

@@ -76,9 +76,9 @@ impl ConnectionFlood {
 
 /// Attacks a server and an agent in all these ways at once.
 pub(super) async fn measure(common: &Common) -> Result<ConnectionFlood, Failure> {
-    let mut secured = SecureCluster::start(common, Some(OPEN_FILES)).await?;
+    let mut secured = SecureCluster::start(common, Some(OPEN_FILES))?;
     let agent: SocketAddr = secured.agent("n1")?.parse()?;
-    secured.run(&["apply", &secured.write("icefield.star", FILE)?, "--yes"])?;
+    secured.apply(FILE)?;
     let client = secured.client();
     let web = "web".parse::<ServiceName>()?;
     for number in 0..40 {

@@ -103,7 +103,7 @@ pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result
 fn cost(binary: &Path, file: &Path, time: Duration) -> Result<FleetCost, Failure> {
     let cluster = DevCluster::without_client(binary.to_owned(), file, Vec::new())?;
     sleep(SETTLE_TIME);
-    let processes = cluster.processes()?;
+    let processes = cluster.running();
     let pids = |list: &str, prefix: &str| -> Vec<u64> {
         let is_named = |process: &&Value| process["name"].as_str().is_some_and(|name| name.starts_with(prefix));
         let named = processes[list].as_array().into_iter().flatten().filter(is_named);

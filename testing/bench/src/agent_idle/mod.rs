@@ -64,7 +64,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     let cluster = DevCluster::of(common, &file)?;
     let group = if serf { Some(serf::SerfGroup::start().await?) } else { None };
     cluster.until(all_healthy).await?;
-    let processes = cluster.processes()?;
+    let processes = cluster.running();
     let agent = |node: &str| -> Result<u64, Failure> {
         let agents = processes["nodes"].as_array().ok_or("no agents are running")?;
         let pid = agents.iter().find(|one| one["name"] == node).and_then(|one| one["pid"].as_u64());

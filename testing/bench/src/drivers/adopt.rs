@@ -95,8 +95,8 @@ pub(crate) fn measure(common: &Common, arguments: &AdoptArguments) -> Result<Ado
 }
 
 fn time_takeover(node: &Node, replicas: usize) -> Result<Duration, Failure> {
-    let agent = || u32::try_from(node.cluster.processes().ok()?["nodes"][0]["pid"].as_u64()?).ok();
-    let log = node.cluster.data()?.join("logs/node-n1.log");
+    let agent = || u32::try_from(node.cluster.running()["nodes"][0]["pid"].as_u64()?).ok();
+    let log = node.cluster.directory().join("logs/node-n1.log");
     let before = takeovers(&log)?;
     let old = agent().ok_or("the agent has no process")?;
     kill(old)?;

@@ -57,7 +57,7 @@ impl Node {
         let file = workspace.path().join("empty.star");
         fs::write(&file, Self::HEAD)?;
         let cluster = DevCluster::with(common, &file, variables)?;
-        let data = cluster.data()?.join("nodes/n1");
+        let data = cluster.directory().join("nodes/n1");
         Ok(Self { cluster, workspace, data, services: BTreeMap::new() })
     }
 

@@ -66,7 +66,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let evaluations =
         Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, directory)).transpose()?;
 
-    let mut cluster = SecureCluster::start(common, None).await?;
+    let mut cluster = SecureCluster::start(common, None)?;
     cluster.run(&["apply", "--yes", "--no-wait", &directory.to_string_lossy()])?;
     let out = tempfile::tempdir()?;
     let seeds = seeds::write(&cluster, out.path(), count)?;
@@ -76,7 +76,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     for number in (1..=arguments.joins).take(count as usize) {
         let name = format!("web-{number}");
         let began = Instant::now();
-        cluster.machine(&out.path().join(&name).join("seed.json"), number)?;
+        cluster.machine(&out.path().join(&name).join("seed.json"), number);
         // Long polls of the events cost the server less than the status of thousands of nodes would.
         let subject = format!("node {name}");
         let mut after = None;

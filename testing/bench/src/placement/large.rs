@@ -4,10 +4,10 @@ use icefield_placement::{Demand, Schedulability};
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::Serialize;
 
-use super::checker::Violations;
 use super::mix;
 use super::sizes::Sizes;
 use super::timed_engine::{TimedEngine, Timings};
+use super::violations::Violations;
 use crate::machine::Machine;
 use crate::random::Random;
 use crate::statistics::TimeStatistics;

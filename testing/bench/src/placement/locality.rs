@@ -7,9 +7,9 @@ use icefield_placement::{Change, ChangeKind, Effort, Engine, Placement};
 use icefield_spec::{Bytes, Name, ServiceName, Spread};
 use serde::Serialize;
 
-use super::checker::{self, Case};
 use super::fleet::{InitialFleet, host, name, service};
 use super::up_to;
+use super::violations::Violations;
 use crate::random::Random;
 
 /// The goal for the reduction of the traffic between nodes, in percent.
@@ -79,15 +79,13 @@ pub(crate) fn measure_locality(arguments: &LocalityArguments) -> LocalityReport 
     let blind = place(&silent);
     let first = place(&talking);
     let judge = |placement: &Placement| {
-        let InitialFleet { hosts, services, quotas } = &talking;
-        let case = Case { hosts, services, quotas, placement, unplaced: &[], cold: true };
         let less =
             |local| 100.0 * (1.0 - between_nodes(&talking, placement, local) / between_nodes(&talking, &blind, local));
         LayoutTraffic {
             mib_per_second_between_nodes: between_nodes(&talking, placement, f64::min),
             percent_less: less(f64::min),
             percent_less_without_preference: less(|caller, callee| caller * callee),
-            violations: checker::check(&case).count,
+            violations: Violations::of(&talking, placement, &[], true).count,
             unplaced: talking.wanted().saturating_sub(placement.len() as u64),
         }
     };

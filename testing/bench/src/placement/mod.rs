@@ -1,6 +1,5 @@
 //! Measures the placement engine alone: its speed, and the number of its errors.
 
-pub(crate) mod checker;
 mod fleet;
 mod large;
 mod locality;
@@ -11,6 +10,7 @@ mod shape;
 mod shape_report;
 mod sizes;
 mod timed_engine;
+mod violations;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;

@@ -3,8 +3,8 @@ use std::time::{Duration, Instant};
 
 use icefield_placement::Schedulability;
 
-use super::checker::Violations;
 use super::timed_engine::{TimedEngine, Timings};
+use super::violations::Violations;
 
 /// The results of running a shape once.
 #[derive(Debug)]

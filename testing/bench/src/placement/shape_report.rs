@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::checker::Violations;
 use super::run::ShapeRun;
 use super::shape::Shape;
 use super::sizes::Sizes;
+use super::violations::Violations;
 use crate::machine::Machine;
 
 /// The speed at which a shape is placed. Numbers are those of the median run, unless they are said to be of all runs.

@@ -5,9 +5,9 @@ use icefield_placement::{ChangeKind, Demand, Engine, Host, Placement, Unplaced};
 use icefield_spec::{Name, Service, ServiceName};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::checker::{self, Violations};
 use super::fleet::InitialFleet;
 use super::memory;
+use super::violations::Violations;
 
 /// An engine, together with its input and its decisions so far, which the checker needs.
 ///
@@ -162,11 +162,7 @@ impl TimedEngine {
 
     /// Checks the current placement. `cold` is true if every replica was placed in one go.
     pub(crate) fn check(&mut self, cold: bool) {
-        let InitialFleet { hosts, services, quotas } = &self.fleet;
-        let placement = &self.placement;
-        let unplaced = self.unplaced.as_slice();
-        let violations = checker::check(&checker::Case { hosts, services, quotas, placement, unplaced, cold });
-        self.violations.add(violations);
+        self.violations.add(Violations::of(&self.fleet, &self.placement, &self.unplaced, cold));
     }
 
     /// Returns the violations that all checks together have found.

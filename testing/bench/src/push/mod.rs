@@ -68,17 +68,16 @@ struct ConcurrentPushes {
 
 pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Result<Pushes, Failure> {
     let home = tempfile::tempdir()?;
-    let mut cluster = SecureCluster::start(common, None).await?;
-    cluster.open_to_services()?;
+    let mut cluster = SecureCluster::start(common, None)?;
     let fleet = format!(
         "cluster('c')\nnode('n1', cpu = 64, memory = '64GiB')\n\
          [namespace(name, host_processes = True) for name in ['shared'] + ['user%d' % n for n in range({})]]\n",
         arguments.users + 1
     );
-    cluster.run(&["apply", "--yes", &cluster.write("fleet.star", &fleet)?])?;
+    cluster.apply(&fleet)?;
     cluster.agent("n1")?;
     let addresses = reserve_addresses(2)?;
-    let processes = cluster.git_endpoint(&addresses[0])?;
+    let processes = cluster.git_endpoint(&addresses[0]);
     let create = |number: usize| -> Result<GitUser, Failure> {
         let name = format!("user{number}");
         let user = GitUser::create(home.path(), &name)?;

@@ -42,7 +42,7 @@ pub(super) enum AgentCommand {
 impl AgentProcesses {
     /// Starts the processes, and lets `nodes` machines join the pool `n`.
     pub(super) async fn join(servers: &SecureGroup, nodes: u32) -> Result<Self, Failure> {
-        let token = JoinToken::generate(servers.token.authority())?;
+        let token = JoinToken::generate(servers.cluster.token.authority())?;
         let pool = Some(PoolLimit { name: Name::new("n")?, limit: nodes });
         let ttl = Millis::new(3_600_000);
         let request =

@@ -214,7 +214,7 @@ async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
 impl ScaleRun {
     /// Starts the servers, and registers `nodes` agents as the first phase.
     async fn start(binary: &Path, nodes: u32) -> Result<Self, Failure> {
-        let servers = SecureGroup::start(binary).await?;
+        let servers = SecureGroup::start(binary)?;
         apply(&servers.client.clone().retry_for(WAIT_TIMEOUT), spec(nodes, 0)?).await?;
         let agent_processes = AgentProcesses::join(&servers, nodes).await?;
         let mut run = Self { servers, agent_processes, phases: Vec::new(), last_event: None };

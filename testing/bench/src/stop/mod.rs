@@ -60,7 +60,7 @@ pub(crate) async fn measure(common: &Common, replicas: u32) -> Result<Stop, Fail
     fs::write(&path, declare("v1", replicas)?)?;
     let cluster = DevCluster::of(common, &path)?;
     cluster.until(all_healthy).await?;
-    let dns = cluster.processes()?["nodes"][0]["dns"].as_str().map(str::parse::<SocketAddr>);
+    let dns = cluster.running()["nodes"][0]["dns"].as_str().map(str::parse::<SocketAddr>);
     let clients = clients::start(dns.ok_or("the dev cluster reports no DNS address")??);
     fs::write(&path, declare("v2", replicas)?)?;
     let began = Instant::now();

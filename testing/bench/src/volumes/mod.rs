@@ -43,8 +43,7 @@ struct VolumeCluster {
 impl VolumeCluster {
     /// Starts it. `pause` is the time between the service's writes.
     async fn start(common: &Common, arguments: VolumeArguments, pause: Duration) -> Result<Self, Failure> {
-        let mut cluster = SecureCluster::start(common, None).await?;
-        cluster.open_to_services()?;
+        let mut cluster = SecureCluster::start(common, None)?;
         cluster.agent("n1")?;
         cluster.agent("n2")?;
         let started = Self { cluster, arguments };
@@ -72,7 +71,7 @@ node("n2", cpu = 2, memory = "1GiB")
 service("db", run = exec(["sh", "-c", {program:?}]), cpu = 1, memory = "64MiB", volumes = {{"data": {volume}}})
 "#
         );
-        self.cluster.run(&["apply", &self.cluster.write("icefield.star", &config)?, "--yes"]).map(drop)
+        self.cluster.apply(&config)
     }
 
     /// Returns the directory of the volume that the service uses now.

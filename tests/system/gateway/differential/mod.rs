@@ -35,7 +35,7 @@ fn header(response: &HttpResponse, name: &str) -> Option<String> {
     response.head.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(": ")?.to_owned()))
 }
 
-fn start(environment: &TestEnvironment) -> DevCluster<'_> {
+fn start(environment: &TestEnvironment) -> DevCluster {
     require::programs(&["caddy", "curl", "haproxy", "/usr/lib/python3/dist-packages/grpc/__init__.py"]);
     for name in ["icefield.star", "origin.py", "relay.py"] {
         fs::copy(fixture(name), environment.path(name)).unwrap();
@@ -63,7 +63,7 @@ fn start_reference(environment: &TestEnvironment, origin: &Ingress, command: &mu
 }
 
 /// Runs a suite of `exchanges.py`. Returns a table row for each exchange whose outcome Icefield changes.
-fn differences(environment: &TestEnvironment, cluster: &DevCluster<'_>, suite: &str) -> Vec<String> {
+fn differences(environment: &TestEnvironment, cluster: &DevCluster, suite: &str) -> Vec<String> {
     let [origin, gateway, mesh, both] =
         ["plain", "to-plain", "relay", "to-meshed"].map(|name| Ingress::of(cluster, name));
     let (_caddy, caddy) = start_reference(

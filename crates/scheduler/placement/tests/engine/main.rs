@@ -4,10 +4,8 @@
 mod bad_input;
 mod bad_rules;
 mod cases;
-mod checker;
 mod costs;
 mod feeding;
-mod fleet;
 mod gangs;
 mod greedy;
 mod priorities;
@@ -15,6 +13,8 @@ mod properties;
 mod remedy;
 mod solvers;
 mod traffic;
+
+use icefield_placement_checker::{self as checker, fleet};
 
 use proptest::prelude::ProptestConfig;
 

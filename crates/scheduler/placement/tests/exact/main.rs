@@ -1,13 +1,10 @@
 //! Compares the engine's placements with the optimum, in cases small enough to compute it.
 
-#[path = "../engine/fleet.rs"]
-#[expect(dead_code, reason = "the other tests need more of it")]
-mod fleet;
-
 mod case;
 mod optimum;
 
 use icefield_placement::Effort;
+use icefield_placement_checker::fleet;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 

@@ -34,7 +34,7 @@ pub(super) async fn measure(common: &Common, length: Duration) -> Result<AgentCo
         let file = directory.path().join(name);
         std::fs::write(&file, format!("{CLUSTER}{more}"))?;
         let cluster = DevCluster::of(common, &file)?;
-        let pid = cluster.processes()?["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
+        let pid = cluster.running()["nodes"][0]["pid"].as_u64().ok_or("the agent has no process")?;
         Ok((cluster, u32::try_from(pid)?))
     };
     let quiet = start("quiet.star", "telemetry(interval = \"5m\")")?;

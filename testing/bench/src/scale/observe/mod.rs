@@ -211,7 +211,7 @@ async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&FleetCounts) -> bool) -> 
 async fn small_page(common: &Common) -> Result<Page, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
     let status = cluster.client.status(None, Duration::ZERO).await?;
-    let token = std::fs::read_to_string(cluster.data()?.join("token"))?;
+    let token = std::fs::read_to_string(cluster.directory().join("token"))?;
     visit(&status.servers[0].api, token.trim(), status.nodes[0].name.as_str()).await
 }
 

@@ -1,12 +1,12 @@
 //! The rules about a single node and the replicas on it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_placement::{Assignment, Demand, Host, ReplicaId, Schedulability};
 use icefield_spec::Port;
 
-use super::{demand_of, limit, need, resources};
-use crate::fleet::Fleet;
+use crate::index::Index;
+use crate::{limit, need};
 
 /// Returns the rules that a replica at `at` violates, whatever else is on the node. `host` is that node.
 pub(super) fn violated_rules(demand: &Demand, id: &ReplicaId, at: &Assignment, host: &Host) -> Vec<String> {
@@ -56,12 +56,12 @@ pub(super) fn violated_rules(demand: &Demand, id: &ReplicaId, at: &Assignment, h
 }
 
 /// Returns the ports that two replicas of the same node have.
-pub(super) fn port_conflicts(fleet: &Fleet) -> Vec<String> {
+pub(super) fn port_conflicts(index: &Index<'_>) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let mut found = Vec::new();
-    for (id, at) in fleet.placement.iter() {
+    for (id, at) in index.fleet.placement.iter() {
         for (name, port) in at.ports.iter() {
-            let protocols: &[&str] = match demand_of(fleet, &id).and_then(|demand| demand.ports.get(name)) {
+            let protocols: &[&str] = match index.demand(&id).and_then(|demand| demand.ports.get(name)) {
                 Some(Port::Tcp(_)) => &["tcp"],
                 Some(Port::Udp(_)) => &["udp"],
                 _ => &["tcp", "udp"],
@@ -75,18 +75,16 @@ pub(super) fn port_conflicts(fleet: &Fleet) -> Vec<String> {
 }
 
 /// Returns the nodes whose replicas need more than they may use.
-pub(super) fn overloads(fleet: &Fleet) -> Vec<String> {
-    let mut found = Vec::new();
-    for (name, host) in &fleet.hosts {
-        for resource in resources(fleet) {
-            let on_node = fleet.placement.iter().filter(|(_, at)| at.node == *name);
-            let demands = on_node.filter_map(|(id, _)| demand_of(fleet, &id));
-            let needed = demands.map(|demand| need(demand, &resource)).sum::<u64>();
-            let limit = limit(fleet, host, &resource);
-            if needed > limit {
-                found.push(format!("{resource} of {name}: {needed} of {limit}"));
-            }
+pub(super) fn overloads(index: &Index<'_>) -> Vec<String> {
+    let mut needed: BTreeMap<_, u128> = BTreeMap::new();
+    for (_, at, demand) in index.replicas() {
+        for resource in ["cpu", "memory"].into_iter().chain(demand.resources.keys().map(String::as_str)) {
+            *needed.entry((&at.node, resource)).or_default() += u128::from(need(demand, resource));
         }
     }
-    found
+    let overloads = needed.into_iter().filter_map(|((node, resource), needed)| {
+        let limit = limit(index.fleet, index.fleet.hosts.get(node)?, resource);
+        (needed > limit.into()).then(|| format!("{resource} of {node}: {needed} of {limit}"))
+    });
+    overloads.collect()
 }

@@ -6,16 +6,16 @@ use icefield_placement::{Assignment, ChangeKind, Demand, Engine, Host, Objective
 use icefield_spec::{Bytes, Cpu, Name, Port, PortRange, Quota, ReplicaIndex, Revision, Rules, ServiceName};
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fleet {
-    pub(crate) hosts: BTreeMap<Name, Host>,
-    pub(crate) services: BTreeMap<ServiceName, Vec<Demand>>,
-    pub(crate) placement: Placement,
-    pub(crate) quotas: BTreeMap<Name, Quota>,
-    pub(crate) objective: Objective,
+pub struct Fleet {
+    pub hosts: BTreeMap<Name, Host>,
+    pub services: BTreeMap<ServiceName, Vec<Demand>>,
+    pub placement: Placement,
+    pub quotas: BTreeMap<Name, Quota>,
+    pub objective: Objective,
 }
 
 impl Fleet {
-    pub(crate) fn engine(&self) -> Engine {
+    pub fn engine(&self) -> Engine {
         let mut engine = Engine::new();
         engine.set_placement(&self.placement);
         engine.set_objective(self.objective.clone());
@@ -31,12 +31,12 @@ impl Fleet {
         engine
     }
 
-    pub(crate) fn solve(&self) -> Solution {
+    pub fn solve(&self) -> Solution {
         self.engine().solve()
     }
 
     /// Returns the fleet after `solution` was applied.
-    pub(crate) fn after(&self, solution: &Solution) -> Self {
+    pub fn after(&self, solution: &Solution) -> Self {
         let mut after = self.clone();
         for change in &solution.changes {
             let replica = change.replica.clone();
@@ -52,17 +52,17 @@ impl Fleet {
         after
     }
 
-    pub(crate) fn add_host(&mut self, host: Host) -> &mut Self {
+    pub fn add_host(&mut self, host: Host) -> &mut Self {
         self.hosts.insert(host.name.clone(), host);
         self
     }
 
-    pub(crate) fn add_service(&mut self, service: &str, demands: impl Into<Vec<Demand>>) -> &mut Self {
+    pub fn add_service(&mut self, service: &str, demands: impl Into<Vec<Demand>>) -> &mut Self {
         self.services.insert(name(service), demands.into());
         self
     }
 
-    pub(crate) fn put(&mut self, replica: &str, node: &str, revision: &str, ports: &[(&str, u16)]) -> &mut Self {
+    pub fn put(&mut self, replica: &str, node: &str, revision: &str, ports: &[(&str, u16)]) -> &mut Self {
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
         let assignment =
             Assignment { node: name(node), revision: Revision::of(revision), ports: std::sync::Arc::new(ports) };
@@ -70,17 +70,17 @@ impl Fleet {
         self
     }
 
-    pub(crate) fn host(&mut self, node: &str) -> &mut Host {
+    pub fn host(&mut self, node: &str) -> &mut Host {
         self.hosts.get_mut(node).unwrap()
     }
 }
 
-pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
+pub fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
 }
 
 /// Creates a ready node with four cores, 8 GiB, ten dynamic ports and the given labels.
-pub(crate) fn host(node: &str, labels: &[(&str, &str)]) -> Host {
+pub fn host(node: &str, labels: &[(&str, &str)]) -> Host {
     let implied = [("node", node)];
     let labels = labels.iter().chain(&implied).map(|(label, value)| (label.to_string(), value.to_string()));
     Host {
@@ -91,7 +91,7 @@ pub(crate) fn host(node: &str, labels: &[(&str, &str)]) -> Host {
 }
 
 /// Creates a demand for replicas of revision `"one"` with a quarter of a core and 256 MiB each, without ports or rules.
-pub(crate) fn demand(replicas: u32) -> Demand {
+pub fn demand(replicas: u32) -> Demand {
     Demand {
         revision: Revision::of("one"),
         indexes: ReplicaIndex::first(replicas).collect(),
@@ -114,6 +114,6 @@ pub(crate) fn demand(replicas: u32) -> Demand {
     }
 }
 
-pub(crate) fn ports(ports: &[(&str, Port)]) -> BTreeMap<Name, Port> {
+pub fn ports(ports: &[(&str, Port)]) -> BTreeMap<Name, Port> {
     ports.iter().map(|(port, kind)| (name(port), *kind)).collect()
 }
