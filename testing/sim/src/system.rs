@@ -247,9 +247,7 @@ impl System {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use icefield_plan::{NODE_CONFIG_SCHEMA, NodeConfig};
+    use icefield_plan::NodeConfig;
     use icefield_spec::{Millis, RebootPolicy};
 
     use super::*;
@@ -267,28 +265,7 @@ mod tests {
             confirm: Millis::new(3_000),
             health: None,
         };
-        let plan = NodeConfig {
-            schema: NODE_CONFIG_SCHEMA,
-            cluster: declare::name("sim"),
-            node: declare::name("n1"),
-            address: String::new(),
-            network: None,
-            system: "x86_64-linux".into(),
-            base: None,
-            nixos: Some(wanted),
-            units: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            teams: BTreeMap::new(),
-            sends: BTreeMap::new(),
-            fetches: BTreeMap::new(),
-            backups: icefield_plan::PlannedBackups::default(),
-            recovering: false,
-            log_sinks: BTreeMap::new(),
-            gateways: BTreeMap::new(),
-            mesh: None,
-            zone: None,
-            receiver: None,
-        };
+        let plan = NodeConfig { nixos: Some(wanted), ..NodeConfig::empty(declare::name("sim"), declare::name("n1")) };
         let generation = Generation::new(GenerationNumber::new(1), plan);
         for now in (0..10_000).step_by(50) {
             let power = system.pass(Some(&generation), &BTreeSet::new(), now, now);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use crate::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
-use crate::{Endpoint, NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
+use crate::{Endpoint, NodeConfig, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
 /// The inputs of node configs, besides the placement.
 #[derive(Debug, Clone)]
@@ -48,27 +48,12 @@ pub fn node_config<'a>(
     replicas: impl IntoIterator<Item = (ReplicaId, &'a Assignment)>,
 ) -> NodeConfig {
     let mut config = NodeConfig {
-        schema: NODE_CONFIG_SCHEMA,
-        cluster: fleet.spec.cluster.clone(),
-        node: node.name.clone(),
         address: fleet.address(node),
-        network: None,
         system: node.machine.system.clone(),
         base: node.machine.base.clone(),
         // The spec does not say which system each node has reached in a rollout: the caller fills this in.
         nixos: None,
-        units: BTreeMap::new(),
-        replicas: BTreeMap::new(),
-        teams: BTreeMap::new(),
-        sends: BTreeMap::new(),
-        fetches: BTreeMap::new(),
-        backups: crate::PlannedBackups::default(),
-        recovering: false,
-        log_sinks: BTreeMap::new(),
-        gateways: BTreeMap::new(),
-        mesh: None,
-        zone: None,
-        receiver: None,
+        ..NodeConfig::empty(fleet.spec.cluster.clone(), node.name.clone())
     };
     for (replica, assignment) in replicas {
         let Some(unit) = fleet.units.get(&assignment.revision) else { continue };

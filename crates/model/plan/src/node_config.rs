@@ -183,6 +183,32 @@ impl PlannedReplica {
 }
 
 impl NodeConfig {
+    /// Creates the config of an x86-64 node that runs nothing, and is reached by its name.
+    pub fn empty(cluster: Name, node: Name) -> Self {
+        Self {
+            schema: NODE_CONFIG_SCHEMA,
+            cluster,
+            address: node.to_string(),
+            node,
+            system: "x86_64-linux".into(),
+            base: None,
+            nixos: None,
+            units: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            teams: BTreeMap::new(),
+            sends: BTreeMap::new(),
+            fetches: BTreeMap::new(),
+            backups: PlannedBackups::default(),
+            recovering: false,
+            log_sinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
+            network: None,
+            mesh: None,
+            zone: None,
+            receiver: None,
+        }
+    }
+
     /// Returns the hash of the config's content.
     pub fn hash(&self) -> Revision {
         Revision::of(self)

@@ -12,9 +12,7 @@ use std::time::Duration;
 use crate::Moment;
 use icefield_api::{Exit, ReplicaState};
 use icefield_plan::Incarnation;
-use icefield_plan::{
-    Epoch, NODE_CONFIG_SCHEMA, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId,
-};
+use icefield_plan::{Epoch, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
 use super::{Action, CheckKind, CheckResult, Event, InitialState, NodeState, NodeTarget, Timings, decide};
@@ -40,28 +38,7 @@ fn health() -> Health {
 }
 
 fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
-    let mut node_config = NodeConfig {
-        schema: NODE_CONFIG_SCHEMA,
-        cluster: name("test"),
-        node: name("n1"),
-        address: "10.0.0.1".into(),
-        network: None,
-        system: "x86_64-linux".into(),
-        base: None,
-        nixos: None,
-        units: BTreeMap::new(),
-        replicas: BTreeMap::new(),
-        teams: BTreeMap::new(),
-        sends: BTreeMap::new(),
-        fetches: BTreeMap::new(),
-        backups: icefield_plan::PlannedBackups::default(),
-        recovering: false,
-        log_sinks: BTreeMap::new(),
-        gateways: BTreeMap::new(),
-        mesh: None,
-        zone: None,
-        receiver: None,
-    };
+    let mut node_config = NodeConfig { address: "10.0.0.1".into(), ..NodeConfig::empty(name("test"), name("n1")) };
     for (id, unit) in replicas {
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();

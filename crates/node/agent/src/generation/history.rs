@@ -82,7 +82,7 @@ pub(crate) fn numbers(directory: &Path) -> Vec<GenerationNumber> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_plan::{NODE_CONFIG_SCHEMA, NodeConfig, PlannedUnit};
+    use icefield_plan::{NodeConfig, PlannedUnit};
     use icefield_spec::{Bytes, Cpu, NixSource, Run, Unit};
 
     use super::*;
@@ -100,28 +100,8 @@ mod tests {
     fn the_last_twenty_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("generations");
-        let node_config = NodeConfig {
-            schema: NODE_CONFIG_SCHEMA,
-            cluster: "shop".parse().unwrap(),
-            node: "n1".parse().unwrap(),
-            address: "n1".into(),
-            network: None,
-            system: "x86_64-linux".into(),
-            base: None,
-            nixos: None,
-            units: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            teams: BTreeMap::new(),
-            sends: BTreeMap::new(),
-            fetches: BTreeMap::new(),
-            backups: icefield_plan::PlannedBackups::default(),
-            recovering: false,
-            log_sinks: BTreeMap::new(),
-            gateways: BTreeMap::new(),
-            mesh: None,
-            zone: None,
-            receiver: None,
-        };
+        let node_config =
+            NodeConfig { address: "n1".into(), ..NodeConfig::empty("shop".parse().unwrap(), "n1".parse().unwrap()) };
         let mut past = GenerationHistory::open(directory.clone());
         for number in 1..=30 {
             let mut node_config = node_config.clone();

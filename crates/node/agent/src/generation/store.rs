@@ -151,28 +151,7 @@ mod tests {
     }
 
     fn generation(number: u64, address: &str) -> Generation {
-        let node_config = NodeConfig {
-            schema: NODE_CONFIG_SCHEMA,
-            cluster: name("shop"),
-            node: name("n1"),
-            address: address.into(),
-            network: None,
-            system: "x86_64-linux".into(),
-            base: None,
-            nixos: None,
-            units: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            teams: BTreeMap::new(),
-            sends: BTreeMap::new(),
-            fetches: BTreeMap::new(),
-            backups: icefield_plan::PlannedBackups::default(),
-            recovering: false,
-            log_sinks: BTreeMap::new(),
-            gateways: BTreeMap::new(),
-            mesh: None,
-            zone: None,
-            receiver: None,
-        };
+        let node_config = NodeConfig { address: address.into(), ..NodeConfig::empty(name("shop"), name("n1")) };
         Generation::new(GenerationNumber::new(number), node_config)
     }
 

@@ -114,28 +114,7 @@ mod tests {
         });
         assert_eq!(store.values_for(&unit).unwrap()["db"].reveal(), b"hunter2");
         assert!(!format!("{store:?}").contains("hunter2"));
-        let node_config = NodeConfig {
-            schema: 1,
-            cluster: name("c"),
-            node: name("n"),
-            address: String::new(),
-            network: None,
-            system: String::new(),
-            base: None,
-            nixos: None,
-            units: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            teams: BTreeMap::new(),
-            sends: BTreeMap::new(),
-            fetches: BTreeMap::new(),
-            backups: icefield_plan::PlannedBackups::default(),
-            recovering: false,
-            log_sinks: BTreeMap::new(),
-            gateways: BTreeMap::new(),
-            mesh: None,
-            zone: None,
-            receiver: None,
-        };
+        let node_config = NodeConfig::empty(name("c"), name("n"));
         assert!(store.retain_planned(&node_config).is_empty());
         assert!(store.values_for(&unit).is_err());
     }

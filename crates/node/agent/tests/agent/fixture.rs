@@ -15,8 +15,7 @@ use icefield_agent::{
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
 use icefield_pki::LocalToken;
 use icefield_plan::{
-    Epoch, Generation, GenerationNumber, NODE_CONFIG_SCHEMA, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume,
-    ReplicaId, VolumeId,
+    Epoch, Generation, GenerationNumber, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId,
 };
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
@@ -191,28 +190,7 @@ fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
 }
 
 pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Generation {
-    let mut node_config = NodeConfig {
-        schema: NODE_CONFIG_SCHEMA,
-        cluster: name("test"),
-        node: name("n1"),
-        address: "127.0.0.1".into(),
-        network: None,
-        system: "x86_64-linux".into(),
-        base: None,
-        nixos: None,
-        units: BTreeMap::new(),
-        replicas: BTreeMap::new(),
-        teams: BTreeMap::new(),
-        sends: BTreeMap::new(),
-        fetches: BTreeMap::new(),
-        backups: icefield_plan::PlannedBackups::default(),
-        recovering: false,
-        log_sinks: BTreeMap::new(),
-        gateways: BTreeMap::new(),
-        mesh: None,
-        zone: None,
-        receiver: None,
-    };
+    let mut node_config = NodeConfig { address: "127.0.0.1".into(), ..NodeConfig::empty(name("test"), name("n1")) };
     for (id, unit, ports) in replicas {
         let volumes = unit.local_volumes().map(|key| (key.clone(), planned_volume(id, key))).collect();
         let id: ReplicaId = id.parse().unwrap();
