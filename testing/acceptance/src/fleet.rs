@@ -14,7 +14,7 @@ use crate::{Machine, Network, Shell, wait_for};
 pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
 
 /// The name of the node behind NAT.
-const HOME: &str = "home";
+pub(crate) const HOME: &str = "home";
 
 /// The cluster of docs/high-availability.md with a further node behind NAT, and its operator's laptop.
 pub(crate) struct Fleet {

@@ -22,14 +22,7 @@ pub(super) fn rotate_ca(fleet: &Fleet) -> Expected {
 pub(super) fn upgrade(fleet: &Fleet) -> Expected {
     // Appending a byte makes it a different binary.
     fleet.operator().run(&format!("echo >> {PROGRAM}; icefield cluster upgrade --yes --healthy-for 2s"));
-    let new_size = fleet.operator().run(&format!("stat -c %s {PROGRAM}"));
-    for (name, machine) in &fleet.machines {
-        for unit in ["icefield-server", "icefield-agent", "icefield-git"] {
-            let size = machine.shell().run(&format!("stat -L -c %s /proc/$(systemctl show -P MainPID {unit})/exe"));
-            assert_eq!(size, new_size, "{unit} on {name} still runs the old program");
-        }
-    }
-    assert_eq!(fleet.home.shell().run(&format!("stat -c %s {PROGRAM}")), new_size, "the node behind NAT was skipped");
+    super::next_release::check_running(fleet, PROGRAM);
     Disruption::None.with_event("leader", "server ")
 }
 

@@ -4,6 +4,7 @@ mod backups;
 mod data;
 mod faults;
 mod maintenance;
+mod next_release;
 mod releases;
 
 use rand::rngs::SmallRng;
@@ -11,6 +12,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
 pub use self::backups::BackupFault;
+pub use self::next_release::build_next_release;
 use crate::Scenario;
 use crate::fleet::Fleet;
 
@@ -37,6 +39,8 @@ pub enum Operation {
     RotateCa,
     /// Upgrades Icefield on all machines.
     Upgrade,
+    /// Upgrades to the program of [`build_next_release`], rolls back, and upgrades again to use its new feature.
+    UpgradeTo(&'static std::path::Path),
     /// Restores a backup of the cluster on an isolated machine.
     RestoreDrill,
     /// Loses the data of all servers, restores a fresh backup, and pushes a release.
@@ -99,7 +103,7 @@ pub enum Target {
 }
 
 impl Operation {
-    /// Returns each operation once, except [`Self::BreakBackups`]. The order and the targets follow from `seed`.
+    /// Returns each operation once, except [`Self::BreakBackups`] and [`Self::UpgradeTo`]. The order and the targets follow from `seed`.
     pub fn shuffled(seed: u64) -> Vec<Self> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let replicas = rng.random_range(2..=5);
@@ -156,6 +160,7 @@ impl Operation {
             Self::RotateSecret => releases::rotate_secret(scenario),
             Self::RotateCa => maintenance::rotate_ca(&scenario.fleet),
             Self::Upgrade => maintenance::upgrade(&scenario.fleet),
+            Self::UpgradeTo(next) => next_release::upgrade(scenario, next),
             Self::RestoreDrill => maintenance::restore_drill(&scenario.fleet),
             Self::Restore => maintenance::restore(scenario),
             Self::BackUpDatabase => backups::back_up(&scenario.fleet),

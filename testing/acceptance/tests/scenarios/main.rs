@@ -86,6 +86,11 @@ mod platforms {
     }
 
     #[test]
+    fn an_application_survives_an_upgrade_to_the_next_release_and_back() {
+        run([Operation::UpgradeTo(icefield_acceptance::build_next_release().leak())]);
+    }
+
+    #[test]
     fn an_application_survives_all_operations_with_seed_1() {
         run(Operation::shuffled(1));
     }
