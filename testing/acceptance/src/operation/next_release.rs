@@ -13,7 +13,7 @@ use crate::fleet::{Fleet, HOME, PROGRAM};
 /// The changes: a file, a text that it has once, and the replacement, in which `$0` is that text.
 ///
 /// The spec gets a field `motd`. From cluster version 2 on, every node config has one too, even if the spec does not.
-const CHANGES: [(&str, &str, &str); 11] = [
+const CHANGES: [(&str, &str, &str); 12] = [
     ("Cargo.toml", concat!("\nversion = \"", env!("CARGO_PKG_VERSION")), "$0-next"),
     ("crates/model/api/src/protocol/cluster_version.rs", "SUPPORTED: Self = Self(", "$01 + "),
     ("crates/model/spec/src/spec.rs", "pub struct Spec {", NEW_FIELD),
@@ -21,6 +21,11 @@ const CHANGES: [(&str, &str, &str); 11] = [
     ("crates/control/cluster/src/access/namespaces.rs", "let Spec {", "$0 motd: _,"),
     ("crates/control/cluster/src/access/scope.rs", "let Spec {", "$0 motd,"),
     ("crates/control/cluster/src/access/scope.rs", "telemetry: None,", "$0 motd,"),
+    (
+        "crates/control/cluster/src/view/stack.rs",
+        "compare_routes(&mut changes, before, after);",
+        r#"$0 if before.motd != after.motd { changes.push(change(ChangedObject::Push, &"motd", ChangeAction::Update, String::new())); }"#,
+    ),
     ("crates/model/plan/src/node_config.rs", "pub struct NodeConfig {", NEW_FIELD),
     ("crates/model/plan/src/node_config.rs", "schema: NODE_CONFIG_SCHEMA,", "$0 motd: None,"),
     (
@@ -93,7 +98,7 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     // A lost node holds nothing back. It returns to a config that it cannot read.
     fleet.home.shell().run("systemctl stop icefield-agent");
     fleet.wait_for_status("the older node to be lost", |status| status.check_node(HOME, "lost"));
-    use_feature().unwrap();
+    assert!(use_feature().unwrap().contains("applied spec"));
     fleet.home.shell().run("systemctl start icefield-agent");
     fleet.wait_for_status("its condition", |status| status.check_condition("config-rejected", "motd"));
     upgrade("").unwrap();
