@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{NodeState, NodeStatus, ServerEntry};
+use icefield_api::{ConditionKind, NodeState, ServerEntry, Status};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
@@ -61,7 +61,7 @@ impl Fleet {
         let (servers, status) = runtime.block_on(async {
             Ok::<_, CommandError>((client.members().await?.servers, client.status(None, NO_WAIT).await?))
         })?;
-        let machines = fleet.list(&servers, &status.nodes, options)?;
+        let machines = fleet.list(&servers, &status, options)?;
         for batch in machines.chunks(MAX_PARALLEL_INSPECTIONS) {
             for (machine, survey) in
                 batch.iter().zip(in_parallel(batch, |machine| HostFacts::of(&machine.replacement.shell)))
@@ -103,7 +103,7 @@ impl Fleet {
     fn list(
         &mut self,
         servers: &[ServerEntry],
-        nodes: &[NodeStatus],
+        Status { nodes, conditions, .. }: &Status,
         options: &UpgradeOptions,
     ) -> Result<Vec<Candidate>, CommandError> {
         if let Some(silent) = servers.iter().find(|server| !server.reachable) {
@@ -150,10 +150,15 @@ impl Fleet {
                 )));
             }
         }
+        // A node that was lost during an upgrade stays lost until it can read its config, although it is up.
+        let rejections = conditions.iter().filter(|condition| condition.kind == ConditionKind::ConfigRejected);
+        let too_old: Vec<&str> = rejections.filter_map(|condition| condition.subject.strip_prefix("node/")).collect();
         for node in nodes.iter().filter(|node| node.state != NodeState::Joining) {
             let host = node.address.as_deref().unwrap_or_default().trim_matches(['[', ']']);
             let reason = match by_host.get(host).and_then(|machine| machine.node.as_ref()) {
-                _ if node.state == NodeState::Lost => "the node is lost".to_owned(),
+                _ if node.state == NodeState::Lost && !too_old.contains(&node.name.as_str()) => {
+                    "the node is lost".to_owned()
+                }
                 Some(other) => format!("the node has the same address as {other}"),
                 None => {
                     let machine = by_host.entry(host.to_owned()).or_insert_with(|| candidate(node.name.as_str(), host));
