@@ -62,6 +62,12 @@ pub fn build_next_release() -> PathBuf {
     let sh = |script: &str| {
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(repository()).env("SOURCE", &source).env("CARGO", env!("CARGO"));
+        // Build scripts watch the variables that Cargo gives this test, and would run again in every build.
+        for (name, _) in
+            std::env::vars().filter(|(name, _)| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
+        {
+            shell.env_remove(name);
+        }
         // The dependencies are the same, and have been compiled there.
         assert!(shell.env("CARGO_BUILD_BUILD_DIR", &target).status().unwrap().success(), "{script}");
     };

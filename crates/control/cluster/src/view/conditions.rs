@@ -226,6 +226,12 @@ fn lost(state: &State, node: &NodeStatus) -> Option<Condition> {
         let condition = new(format!("node {name} is back, but is flapping"));
         return Some(condition.hint("the node becomes schedulable after a backoff"));
     }
+    if state.node_conditions.has_unreadable_config(name) {
+        return Some(
+            new(format!("node {name} counts as lost until it can read its config"))
+                .hint("run `icefield cluster upgrade`"),
+        );
+    }
     let mut hint = format!("bring it back, or `icefield node remove {name}` if it is gone for good");
     let mut volumes = state.volumes.iter().filter(|(_, volume)| volume.is_attached() && volume.node == *name);
     // All tenants see this condition, so it names no owner.
