@@ -1,11 +1,11 @@
 //! The solvers of a rebalance.
 
-use icefield_process::{Run, UNLIMITED};
 use std::process::Stdio;
 
 use icefield::{CommandError, addon};
 use icefield_ising::Bifurcation;
 use icefield_optimizer::{Annealing, Effort, Improved, InvalidProblem, Problem, Progress, Solver, evaluate};
+use icefield_process::{Run, UNLIMITED};
 use icefield_spec::SolverChoice;
 use parking_lot::Mutex;
 

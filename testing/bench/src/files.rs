@@ -1,5 +1,7 @@
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -7,16 +9,14 @@ use icefield_api::{ApplyRequest, FilePart, Status};
 use icefield_cache::{Packages, StoreDir, StorePath};
 use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Package, Run, Service, Spec, Unit};
 use serde::Serialize;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::dev_cluster::all_healthy;
 use crate::machine::Machine as ThisMachine;
 use crate::random::Random;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
 
 /// The number of files in the package.
 const FILES: usize = 50;

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{AgentUrl, Capacity, Heartbeat};
+use icefield_node_model::Process;
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Bytes, Cpu, Host, Millis, Name, Revision, SecretVersion, Timestamp};
@@ -19,7 +20,6 @@ use crate::rng::Rng;
 use crate::run::Setup;
 use crate::server::{Reply, Server};
 use crate::system::SystemView;
-use icefield_node_model::Process;
 
 /// A simulated agent with its machine. It executes its node's generations, reports the state of its replicas, and
 /// stops its singletons if it cannot renew its lease.

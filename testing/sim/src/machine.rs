@@ -1,12 +1,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use icefield_node_model::{Blocker, Durations, Node};
 use icefield_placement::ReplicaId;
 use icefield_plan::{Generation, GenerationNumber, PlannedReplica};
 use icefield_spec::{SecretVersion, Unit};
 
 use crate::system::{Power, System};
 use crate::volumes::Disk;
-use icefield_node_model::{Blocker, Durations, Node};
 
 /// A simulated machine: its processes, its system, and the things on its disk and in its memory.
 #[derive(Debug)]

@@ -90,6 +90,11 @@ fn a_replica_has_all_its_writes_or_exactly_a_restored_snapshot() {
     assert_volumes_are_restored_exactly(0..12);
 }
 
+#[test]
+fn a_replica_whose_move_was_aborted_counts_as_available_only_once_it_is_reported_again() {
+    restores::stores::run(65).unwrap();
+}
+
 fn assert_stores_keep_their_writes(seeds: Range<u64>) {
     let faults: BTreeSet<_> = seeds.flat_map(|seed| restores::stores::run(seed).unwrap()).collect();
     for fault in ["one replica", "three replicas", "drain", "restart of one", "move", "power cut", "release"] {

@@ -1,6 +1,5 @@
 //! `import` for manifests, and for a namespace of a running cluster.
 
-use icefield_process::{Run, UNLIMITED};
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,6 +7,7 @@ use std::process::{Command, Stdio};
 use icefield::connect::runtime;
 use icefield::platform::{ManifestImport, OnArgs};
 use icefield::{CommandError, output};
+use icefield_process::{Run, UNLIMITED};
 use icefield_spec::Name;
 
 use super::connect;

@@ -13,11 +13,11 @@ mod metrics;
 mod placer;
 mod webhook;
 
-use icefield_backoff::Backoff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 

@@ -1,12 +1,12 @@
 //! Assigns nodes to gated pods and removes their scheduling gates.
 
-use icefield_backoff::Backoff;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use http::Method;
+use icefield_backoff::Backoff;
 use serde_json::{Value, json};
 
 use super::{Controller, GATED_LABEL};

@@ -1,11 +1,11 @@
 //! The package of a run. It carries this program, so nodes need no add-on.
 
-use icefield_process::{Run, SHORT};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use icefield::{CommandError, packages};
+use icefield_process::{Run, SHORT};
 use icefield_spec::Package;
 
 use crate::Task;

@@ -1,7 +1,7 @@
-use icefield_build::apply::ApplyOptions;
 use std::time::{Duration, Instant};
 
 use icefield_api::{ApplyRequest, ApplyResponse, ErrorCode};
+use icefield_build::apply::ApplyOptions;
 use icefield_build::packages::SendError;
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;

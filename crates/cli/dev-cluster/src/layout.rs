@@ -1,4 +1,3 @@
-use icefield_process::{Run, UNLIMITED};
 use std::fs::{DirBuilder, File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -11,6 +10,7 @@ use icefield_command::CommandError;
 use icefield_command::private_files::{private_directory, read_private};
 use icefield_fs::write_private;
 use icefield_pki::LocalToken;
+use icefield_process::{Run, UNLIMITED};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,3 @@
-use icefield_backoff::Backoff;
 use std::ffi::OsString;
 use std::fs;
 use std::fs::File;
@@ -6,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use icefield_backoff::Backoff;
 use icefield_command::environment::own_binary;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};

@@ -1,7 +1,7 @@
-use icefield_backoff::{Backoff, jitter, random_fraction};
 use std::time::Duration;
 
 use icefield_api::HeartbeatReply;
+use icefield_backoff::{Backoff, jitter, random_fraction};
 
 /// The timing of an agent's heartbeats while servers fail or are overloaded.
 ///

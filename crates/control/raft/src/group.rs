@@ -357,7 +357,7 @@ impl Group {
     /// Returns this server's health report.
     pub(super) fn presence(&self) -> ServerHealth {
         let disk = self.full().map(|full| FullDisk::new(full.free, &full.path));
-        ServerHealth { supports: ClusterVersion::SUPPORTED, disk }
+        ServerHealth { supports: ClusterVersion::of_this_machine(), disk }
     }
 
     /// Handles another server's health probe.

@@ -1,4 +1,3 @@
-use crate::context::{Context, ExternalClients};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -25,6 +24,7 @@ use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::cluster_log::ClusterLog;
 use crate::compute_limit::ComputeLimit;
+use crate::context::{Context, ExternalClients};
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, HttpTransport, ParseMemory};
 use crate::leader_state::LeaderState;

@@ -2,7 +2,6 @@
 //!
 //! Pushed content is never used as git configuration, so it cannot install hooks or filters.
 
-use icefield_process::Run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -11,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use icefield_api::{CommitId, Repository};
+use icefield_process::Run;
 
 use crate::PushError;
 

@@ -1,4 +1,3 @@
-use icefield_process::{Run, Running};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -7,6 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use icefield_process::{Run, Running};
 use icefield_spec::Bytes;
 use rustix::process::{Signal, kill_process};
 

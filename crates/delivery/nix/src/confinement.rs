@@ -4,7 +4,6 @@
 //! world-readable store, and git runs commands that a repository configures. So Landlock restricts file access, the environment is
 //! scrubbed, git runs through `git.sh`, and memory is limited.
 
-use icefield_process::Running;
 use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::channel;
 
+use icefield_process::Running;
 use icefield_spec::Bytes;
 use rustix::fs::{Access, access};
 use tempfile::TempDir;

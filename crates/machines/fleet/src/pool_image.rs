@@ -1,22 +1,21 @@
 //! Builds a pool's machine image with Nix or from a root file system, or reuses a cached one.
 
-use icefield_process::{Run, SHORT};
 use std::fs;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use icefield_build::packages::{self, directory_cache};
+use icefield_build::{BuildFailure, BuildListener, BuildOptions, Scope};
 use icefield_cache::{Hash, StorePath};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::environment::{runtime, user_state_dir};
 use icefield_nix::{ImageRequest, Nix, image_target};
+use icefield_process::{Run, SHORT};
 use icefield_provision::image::{Format, RootImage};
 use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
-
-use icefield_build::packages::{self, directory_cache};
-use icefield_build::{BuildFailure, BuildListener, BuildOptions, Scope};
 
 /// The settings for building or fetching an image.
 #[derive(Debug, Clone)]

@@ -1,6 +1,5 @@
 //! Helpers for local files, subprocesses and the clock.
 
-use icefield_process::{Run, UNLIMITED, checked, name_of};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -8,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use icefield_process::{Run, UNLIMITED, checked, name_of};
 use icefield_spec::Timestamp;
 
 /// Adds the failed action to an error.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, ServerConfig};
+
+use crate::provider;
 
 /// An error loading a certificate or its key.
 #[derive(Debug, thiserror::Error)]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ReplicaId;
 use icefield_spec::{Dump, Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicaId;
 use crate::{VolumeId, VolumeOwner};
 
 /// An error from parsing the ID of a repository, task or snapshot.

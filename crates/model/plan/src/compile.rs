@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
+use crate::{Assignment, Placement, ReplicaId};
 use crate::{Endpoint, NodeConfig, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
 /// The inputs of node configs, besides the placement.

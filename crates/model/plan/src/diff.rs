@@ -1,7 +1,7 @@
-use crate::ReplicaId;
 use icefield_spec::{Name, StorePath};
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicaId;
 use crate::{NodeConfig, PlannedSystem};
 
 /// The difference between two configs of the same node.

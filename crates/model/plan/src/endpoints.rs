@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
-use crate::Placement;
 use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeConfig;
+use crate::Placement;
 
 /// The address and ports of one replica of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use crate::{NodeConfig, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
+
+use crate::{NodeConfig, PlannedReplica, VolumeId};
 
 /// The properties that identify a replica's process: if any of them changes, the process is replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::ReplicaId;
 use icefield_spec::{
     ClusterNetwork, Gateway, GpsReceiver, Health, LogSink, Millis, Name, RebootPolicy, Revision, SecretName,
     SecretVersion, ServiceName, ServiceRef, Size, StorePath, Timestamp, Unit,
@@ -10,6 +9,7 @@ use icefield_spec::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicaId;
 use crate::{PlannedBackups, PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
 /// The schema version of node configs. An agent rejects a config with any other.

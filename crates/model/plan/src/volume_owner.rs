@@ -1,10 +1,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ReplicaId;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Unit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::ReplicaId;
 
 const SHARED_PREFIX: &str = "shared:";
 

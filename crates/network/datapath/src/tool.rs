@@ -1,7 +1,8 @@
-use icefield_process::{Run, SHORT};
 use std::ffi::OsStr;
 use std::io::{self};
 use std::process::{Command, Output};
+
+use icefield_process::{Run, SHORT};
 
 use crate::DatapathError;
 

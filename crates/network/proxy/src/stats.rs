@@ -1,7 +1,8 @@
 //! Per-replica statistics: latency, failures and the retry budget.
 
-use icefield_backoff::Backoff;
 use std::time::{Duration, Instant};
+
+use icefield_backoff::Backoff;
 
 /// The decay time constant of the peak latency, in seconds.
 const PEAK_DECAY_SECS: f32 = 2.0;

@@ -1,12 +1,12 @@
 use std::sync::Arc;
 
-use crate::Moment;
 use icefield_plan::Incarnation;
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_spec::{Health, Name, Unit};
 
 use super::replica::{Phase, Replica};
 use super::{CheckKind, NodeState, Timings};
+use crate::Moment;
 
 /// A step that the agent must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
-use crate::{Moment, align_down};
 use icefield_api::ReplicaState;
 use icefield_spec::{Health, Unit};
 
 use super::Timings;
+use crate::{Moment, align_down};
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Moment;
 use icefield_api::{Line, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
 use icefield_spec::{Health, Millis, Revision};
 
 use super::replica::{Phase, Replica};
 use super::{CheckKind, Event, InitialState, Timings};
+use crate::Moment;
 
 /// The state of all replicas on this node, as the agent knows it.
 #[derive(Debug, Clone)]

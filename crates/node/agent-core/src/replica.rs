@@ -1,7 +1,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Moment;
 use icefield_api::{Exit, ReplicaState};
 use icefield_plan::Incarnation;
 use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
@@ -10,6 +9,7 @@ use super::backoff::Backoff;
 use super::crash_loop::CrashLoop;
 use super::health_state::Checks;
 use super::{CheckKind, Event, InitialState, Timings};
+use crate::Moment;
 
 /// The state machine of one replica.
 ///

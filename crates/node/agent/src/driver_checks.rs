@@ -1,12 +1,12 @@
 //! Finds out what the node offers: its tools, and whether its sandbox drivers work.
 
-use icefield_process::Run;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{DriverCheck, NodeInfo};
 use icefield_cgroup::Cgroups;
+use icefield_process::Run;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::{Driver, DriverHost, Drivers};
 use icefield_runtime::time::Uptime;

@@ -1,7 +1,7 @@
-use icefield_process::Run;
+use std::process::Command;
 use std::time::Duration;
 
-use std::process::Command;
+use icefield_process::Run;
 
 /// The shutdown mode, which decides whether replicas keep running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::process::Command;
 use icefield_lab::cluster::built_program;
 
 use super::{Disruption, Expected};
-use crate::Scenario;
 use crate::fleet::{Fleet, HOME, PROGRAM};
+use crate::{Scenario, wait_for};
 
 /// The changes: a file, a text that it has once, and the replacement, in which `$0` is that text.
 ///
@@ -101,9 +101,16 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     assert!(refusal.contains(&format!("needs a newer Icefield than node/{HOME}")), "{refusal}");
     app.push_release(fleet);
 
-    // A lost node holds nothing back. It returns to a config that it cannot read.
+    // A lost node does not hold the cluster back. It returns to a config that it cannot read.
     fleet.home.shell().run("systemctl stop icefield-agent");
     fleet.wait_for_status("the older node to be lost", |status| status.check_node(HOME, "lost"));
+    // A server that may still roll itself back does, however.
+    let (name, server) = fleet.machines.first_key_value().unwrap();
+    server.shell().run("systemd-run --unit icefield-upgrade --on-active 1h true");
+    let plan = || operator.try_run("icefield plan next.json").err().filter(|error| error.contains("needs a newer"));
+    wait_for("the refusal", || plan().filter(|error| error.contains(&format!("server/{name}"))).ok_or(String::new()));
+    server.shell().run("systemctl stop icefield-upgrade.timer");
+    wait_for("the end of the refusal", || plan().map_or(Ok(()), Err));
     assert!(use_feature().unwrap().contains("applied spec"));
     fleet.home.shell().run("systemctl start icefield-agent");
     fleet.wait_for_status("its condition", |status| status.check_condition("config-rejected", "motd"));
@@ -111,6 +118,7 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     scenario.settle();
 
     // Now there is no way back, and the attempt does no harm.
+    assert!(operator.try_run("./previous cluster upgrade --yes").unwrap_err().contains("too late to roll back"));
     upgrade("--to ./previous").unwrap_err();
     check_running(&scenario.fleet, PROGRAM);
     Disruption::None.with_event("leader", "server ")

@@ -14,9 +14,9 @@ mod violations;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use large::Large;
 
 use crate::Failure;
-use large::Large;
 pub(crate) use locality::{LocalityArguments, measure_locality};
 use shape::Shape;
 use shape_report::ShapeReport;

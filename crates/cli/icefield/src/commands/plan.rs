@@ -1,8 +1,8 @@
-use icefield_build::apply::upload;
 use std::path::PathBuf;
 
 use clap::Args;
 use icefield_api::PlanReport;
+use icefield_build::apply::upload;
 use icefield_command::CommandError;
 use icefield_command::rollout::RolloutScope;
 use icefield_infra::Infrastructure;

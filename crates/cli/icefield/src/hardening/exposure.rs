@@ -1,11 +1,11 @@
 //! Items 2.7 and 2.8: the ports that are open to the outside on a node with a public address.
 
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
 
 use icefield_agent::{FIREWALL_TABLE, SERVICE_UIDS};
+use icefield_process::{Run, SHORT};
 use icefield_provision::install::{AGENT_PORT, GIT_PORT, SERVER_PORT, Unit};
 use icefield_spec::is_public;
 use procfs::net::TcpState;

@@ -1,5 +1,6 @@
-use icefield_backoff::Backoff;
 use std::time::{Duration, Instant};
+
+use icefield_backoff::Backoff;
 
 /// Exponential backoff with jitter, up to a deadline.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
-use icefield_backoff::Backoff;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{RenewRequest, TrustRevisions};
+use icefield_backoff::Backoff;
 use icefield_pki::{Chain, Credential, Identity, KeyPair, PeerPolicy, PkiError, SigningRequest};
 use icefield_spec::{Revision, Timestamp};
 use tokio::sync::watch;

@@ -1,8 +1,8 @@
 //! Records the grades that agents report for their clocks.
 
-use super::controllers::Pass;
 use std::collections::BTreeMap;
 
+use super::controllers::Pass;
 use crate::Command;
 use crate::state::ClockGrade;
 

@@ -1,10 +1,10 @@
 //! The conditions of servers and nodes that need an operator's attention.
 
-use super::controllers::Pass;
 use icefield_api::{NodeCondition, NodeConditionKind};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 
+use super::controllers::Pass;
 use crate::observe::Observations;
 use crate::state::{Enrollment, NodeConditionStep, NodeConditions};
 use crate::{Command, State};

@@ -1,6 +1,5 @@
 //! Early failover of the replicas of unreachable nodes.
 
-use super::controllers::Pass;
 use std::collections::BTreeMap;
 
 use icefield_api::StateVersion;
@@ -8,6 +7,7 @@ use icefield_placement::{Change, ChangeKind};
 use icefield_spec::Name;
 
 use super::Config;
+use super::controllers::Pass;
 use crate::observe::{Observations, is_healthy};
 use crate::state::Evacuation;
 use crate::{Command, State};

@@ -1,8 +1,8 @@
-use super::controllers::Pass;
 use icefield_placement::{Change, ChangeKind};
 use icefield_plan::GenerationNumber;
 use icefield_spec::{Millis, Name, Timestamp};
 
+use super::controllers::Pass;
 use super::{Config, health};
 use crate::observe::Observations;
 use crate::{Command, State};

@@ -1,8 +1,8 @@
-use super::controllers::Pass;
 use icefield_api::{AttemptOutcome, JobRun, ReplicaState, RunCause};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Job, Millis, Schedule, ServiceName, Timestamp};
 
+use super::controllers::Pass;
 use super::dependencies::{UnmetDependency, unaccepted_secret, unmet};
 use super::on_demand::{DEPENDENCY_TIMEOUT, uses_waking_service};
 use crate::observe::Observations;

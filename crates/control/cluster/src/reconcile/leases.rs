@@ -1,6 +1,6 @@
-use super::controllers::Pass;
 use icefield_spec::{Name, Timestamp};
 
+use super::controllers::Pass;
 use super::{Config, lease};
 use crate::observe::Observations;
 use crate::state::NodeRecord;

@@ -1,4 +1,3 @@
-use super::controllers::Pass;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -7,6 +6,7 @@ use icefield_placement::{Exclusion, ReplicaId};
 use icefield_spec::Name;
 
 use super::budget::{DisruptionBudget, by_service};
+use super::controllers::Pass;
 use super::desired_replicas::DesiredReplicas;
 use super::host::UnjoinedNodes;
 use super::placing::solve;

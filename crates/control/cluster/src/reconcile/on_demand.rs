@@ -7,7 +7,6 @@
 //! An idle service is first *delisted*: it keeps running without endpoints, so gateways hold new requests. It stops only once they have had
 //! time to report those that got through. Any demand lists it again.
 
-use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{DemandReport, Millis, Name, ServiceName, Spec, Timestamp, Unit};
 
 use super::backups::{BackupAgenda, busy_services};
+use super::controllers::Pass;
 use crate::observe::{Observations, is_healthy};
 use crate::state::ReplicaChange;
 use crate::{Command, State, view};

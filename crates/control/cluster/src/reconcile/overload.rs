@@ -1,12 +1,12 @@
 //! The moves of replicas with `cpu = auto()` away from nodes that are likely to run short of CPU.
 
-use super::controllers::Pass;
 use std::collections::BTreeMap;
 
 use icefield_autoscale::overload::{Load, LoadedNode, RebalanceMove, max_daily_moves, rebalance_moves};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Cpu, Name, Service, ServiceName};
 
+use super::controllers::Pass;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::MoveKind;
 use crate::observe::ExpectedLoads;

@@ -1,12 +1,12 @@
 //! Compares a restored state with what the nodes run, and ends the recovery when nothing differs.
 
-use super::controllers::Pass;
 use std::fmt;
 
 use icefield_api::ReplicaState;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
+use super::controllers::Pass;
 use crate::observe::Observations;
 use crate::state::VolumeStep;
 use crate::{Command, State};

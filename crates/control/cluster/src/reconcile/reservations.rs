@@ -1,12 +1,12 @@
 //! Activates and releases capacity reservations.
 
-use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::Reservation;
 use icefield_placement::{Change, ChangeKind, ReplicaId, Unplaced};
 use icefield_spec::{Name, Size, Timestamp};
 
+use super::controllers::Pass;
 use crate::state::placement::reservations::add;
 use crate::state::{RebalanceStep, ReleaseCause};
 use crate::{Command, State};

@@ -1,11 +1,11 @@
 //! Restarts single replicas within the disruption budget: those that a user has named, and those whose files have changed.
 
-use super::controllers::Pass;
 use std::collections::BTreeSet;
 
 use icefield_placement::ReplicaId;
 
 use super::budget::DisruptionBudget;
+use super::controllers::Pass;
 use crate::Command;
 
 /// The maximum number of restarts in one command.

@@ -1,10 +1,10 @@
 //! Steers replicas away from nodes at risk of failure.
 
-use super::controllers::Pass;
 use icefield_api::RiskLevel;
 use icefield_placement::{Change, ChangeKind};
 use icefield_spec::{Millis, Name, Prefer};
 
+use super::controllers::Pass;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::MoveKind;
 use crate::Command;

@@ -1,4 +1,3 @@
-use super::controllers::Pass;
 use std::collections::BTreeMap;
 
 use icefield_api::StateVersion;
@@ -7,6 +6,7 @@ use icefield_spec::{Revision, ServiceName, Timestamp};
 use serde::Serialize;
 
 use super::budget::DisruptionBudget;
+use super::controllers::Pass;
 use super::desired_replicas::DesiredReplicas;
 use super::holders::permitted_changes;
 use super::incremental_planner::IncrementalPlanner;

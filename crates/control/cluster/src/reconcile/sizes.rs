@@ -1,6 +1,5 @@
 //! Resizes replicas to the desired size of their service.
 
-use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::ResizeReason;
@@ -9,6 +8,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Unit};
 
 use super::budget::DisruptionBudget;
+use super::controllers::Pass;
 use super::incremental_planner::IncrementalPlanner;
 use super::safe_moves::MoveKind;
 use crate::state::{SizeChange, SizeGrants};

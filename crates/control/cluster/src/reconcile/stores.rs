@@ -1,10 +1,10 @@
 //! Changes the members of stores: admits the replicas that have copied the data, and retires those beyond the declared count.
 
-use super::controllers::Pass;
 use icefield_api::OrphanReason;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Membership, Service, ServiceName, Timestamp};
 
+use super::controllers::Pass;
 use super::replica_view::{ReplicaHealth, ReplicaView};
 use crate::observe::Observations;
 use crate::state::VolumeStep;

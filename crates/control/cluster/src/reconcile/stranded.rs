@@ -1,4 +1,3 @@
-use super::controllers::Pass;
 use std::collections::BTreeSet;
 
 use icefield_api::ReplicaState;
@@ -6,6 +5,7 @@ use icefield_pki::Identity;
 use icefield_placement::{Change, ChangeKind, ReplicaId};
 use icefield_spec::{Millis, Name, Timestamp};
 
+use super::controllers::Pass;
 use crate::observe::Observations;
 use crate::{Command, State};
 

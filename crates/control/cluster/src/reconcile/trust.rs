@@ -1,6 +1,6 @@
-use super::controllers::Pass;
 use icefield_api::RotationPhase;
 
+use super::controllers::Pass;
 use crate::Command;
 use crate::state::TrustStep;
 

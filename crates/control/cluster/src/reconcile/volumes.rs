@@ -1,12 +1,12 @@
 //! Compares the nodes' reports of their disks with the records of volumes.
 
-use super::controllers::Pass;
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, StateVersion, StoredVolume, VolumeFault, VolumeInventory, VolumeOwner};
 use icefield_plan::{Epoch, Preparation, VolumeId};
 use icefield_spec::{Name, Timestamp};
 
+use super::controllers::Pass;
 use crate::observe::Observations;
 use crate::state::{Usage, VolumeRecord, VolumeStep, VolumeUpdate};
 use crate::{Command, State};

@@ -6,13 +6,13 @@ use icefield_api::{
     Alive, BackupReport, BackupTaskState, Capacity, Heartbeat, StoredVolume, VolumeFault, VolumeInventory,
     VolumeMetadata, VolumeOwner,
 };
+use icefield_node_model::{Blocker, Durations, Node};
 use icefield_placement::ReplicaId;
 use icefield_plan::{BackupTaskId, Generation, GenerationNumber, PlannedReplica, VolumeId};
 use icefield_spec::{Bytes, Cpu, Millis, Timestamp};
 
 use crate::restic::Restic;
 use crate::system::System;
-use icefield_node_model::{Blocker, Durations, Node};
 
 #[derive(Debug)]
 pub(crate) struct Agent {

@@ -1,14 +1,14 @@
 //! DNS-01 through [lego](https://go-acme.github.io/lego/) 4 or 5. It gets a signing request, so the private key never reaches a file.
 
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+use icefield_process::{Run, SHORT};
 use icefield_spec::{DnsProvider, Revision};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use std::process::Command;
 use tokio::fs;
 use tokio::sync::Mutex;
 

@@ -1,10 +1,10 @@
 //! The secret that holds one certificate and the state of its orders.
 
-use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use icefield_api::{Line, SecretValue};
+use icefield_backoff::Backoff;
 use icefield_cluster::state::{SecretId, SecretStep};
 use icefield_cluster::{Command, State};
 use icefield_pki::SiteCertificate;

@@ -1,4 +1,3 @@
-use icefield_fs::RESERVED_BYTES;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,6 +6,7 @@ use std::time::Duration;
 use icefield_api::{ClusterBackupKind, ClusterSnapshot};
 use icefield_cluster::state::{ClusterBackupRun, DisasterRecoveryStep};
 use icefield_cluster::{Command, State};
+use icefield_fs::RESERVED_BYTES;
 use icefield_raft::{DirectoryDisk, Disk, Leader, Member};
 use icefield_restic::{Labels, Location, Repository};
 use icefield_spec::BackupTarget;

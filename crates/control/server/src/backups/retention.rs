@@ -1,6 +1,5 @@
 //! Deletes the expired snapshots of volumes. Only the leader does, because nodes can only append.
 
-use icefield_fs::RESERVED_BYTES;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use icefield_api::{BackupCause, BackupFailure, SERVER_REPOSITORIES_PATH};
 use icefield_cluster::Command;
 use icefield_cluster::state::{BackupStep, RetentionTask};
+use icefield_fs::RESERVED_BYTES;
 use icefield_plan::{BackupTaskId, SnapshotId};
 use icefield_raft::{DirectoryDisk, Disk as _, Leader};
 use icefield_restic::rest::{Access, RestRequest, StoreError, Tunnel};

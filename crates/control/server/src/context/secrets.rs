@@ -1,15 +1,17 @@
 //! The secrets that a server itself uses.
 
-use super::Context;
-use crate::error::{ApiError, outcome_to_result, vault_error};
-use crate::secrets::member_names;
+use std::collections::BTreeMap;
+
 use icefield_api::{ErrorCode, RepositoryCredentials, SCHEMA, SecretValue};
 use icefield_cluster::state::{SecretId, SecretStep};
 use icefield_cluster::{Command, State};
 use icefield_secrets::{ClusterKey, VaultError};
 use icefield_spec::ServiceName;
 use icefield_spec::{BackupTarget, Gateway, GatewayTls, Name, SecretName};
-use std::collections::BTreeMap;
+
+use super::Context;
+use crate::error::{ApiError, outcome_to_result, vault_error};
+use crate::secrets::member_names;
 
 /// Returns the cluster key. The first one is created when it is first needed.
 pub(crate) async fn key_to_seal_with(context: &Context) -> Result<ClusterKey, ApiError> {

@@ -1,9 +1,9 @@
-use icefield_api::{ClusterVersion, ErrorCode, Stale, StateVersion};
-use icefield_cluster::reconcile::check_upgrade;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use icefield_api::{ClusterVersion, ErrorCode, Stale, StateVersion};
 use icefield_cluster::access::{CredentialReads, RejectionThrottle};
+use icefield_cluster::reconcile::check_upgrade;
 use icefield_cluster::state::{Author, Proposal, Rejection};
 use icefield_cluster::{Applied, Command, Rate, RateLimits, State};
 use icefield_pki::Identity;

@@ -114,5 +114,11 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }
-    serde_json::from_slice(body).map_err(|error| ApiError::invalid(format!("invalid request body: {error}")))
+    serde_json::from_slice(body).map_err(|error| {
+        let may_be_newer =
+            ["unknown field", "unknown variant"].iter().any(|start| error.to_string().starts_with(start));
+        let hint =
+            if may_be_newer { "; if that is from a newer Icefield, run `icefield cluster upgrade` first" } else { "" };
+        ApiError::invalid(format!("invalid request body: {error}{hint}"))
+    })
 }

@@ -1,4 +1,3 @@
-use crate::relay::MAX_AGENT_WAIT;
 use std::time::Duration;
 
 use axum::extract::Query;
@@ -11,6 +10,7 @@ use tokio::time::Instant;
 
 use super::app::App;
 use crate::error::ApiError;
+use crate::relay::MAX_AGENT_WAIT;
 
 /// The maximum time that a watch may wait.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
-use icefield_backoff::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use icefield_client::{DiscoveryResult, ServerDiscovery, ServerList};
 use icefield_raft::{Group, Leader, MemberInfo};
 use tokio::time::timeout;

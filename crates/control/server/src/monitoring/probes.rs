@@ -1,6 +1,5 @@
 //! Leader probes for what heartbeats do not cover: node reachability, and the validity of secrets and certificates.
 
-use crate::context::{secret_certificates, set_findings};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use icefield_pki::SiteCertificate;
 use icefield_spec::{GatewayTls, Name, ServiceName, Timestamp};
 use tokio::time::{sleep, timeout};
 
+use crate::context::{secret_certificates, set_findings};
 use crate::monitoring::Monitoring;
 
 /// The probe interval and the handshake timeout.

@@ -1,19 +1,19 @@
 //! Scheduled rebalancing: the measured inputs of a search, and the policy that accepts its results.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
 use icefield_api::{ErrorCode, Reservation};
 use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
+use icefield_autoscale::seconds;
 use icefield_cluster::reconcile::{Forecasts, Search, check, propose};
 use icefield_cluster::state::RebalanceStep;
 use icefield_cluster::{Command, State};
 use icefield_ising::Bifurcation;
 use icefield_placement::{Annealing, Solver};
 use icefield_spec::{Millis, RebalanceRule, ServiceName, SolverChoice, Spec};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-
-use icefield_autoscale::seconds;
 
 use super::autoscale::max_replicas;
 use super::now;

@@ -1,13 +1,15 @@
 //! The samples that nodes send.
 
-use crate::monitoring::Monitoring;
-use icefield_api::{NodeSample, SampleResponse};
-use icefield_cluster::State as Agreed;
-use icefield_spec::{Millis, Name, ServiceName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
+
+use icefield_api::{NodeSample, SampleResponse};
+use icefield_cluster::State as Agreed;
+use icefield_spec::{Millis, Name, ServiceName};
+
+use crate::monitoring::Monitoring;
 
 /// Records a node's sample on the leader, and returns when and what to sample next.
 pub(crate) async fn take_sample(monitoring: &Monitoring, node: &Name, mut sample: NodeSample) -> SampleResponse {

@@ -1,6 +1,5 @@
 //! The flows in which a user logs in: authorization code with PKCE (RFC 7636), and device code (RFC 8628).
 
-use super::{Discovery, OidcError, describe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::discovery::Metadata;
 use super::id_token::{OtherClaims, verify};
+use super::{Discovery, OidcError, describe};
 use crate::context::{Context, ExternalClients, ExternalError};
 
 const MAX_RESPONSE_SIZE: usize = 1 << 20;

@@ -1,6 +1,5 @@
 //! Validation of ID tokens (OpenID Connect Core 1.0, section 3.1.3.7).
 
-use super::{Discovery, OidcError, describe};
 use icefield_api::{CiProvider, TrustedIssuer};
 use openidconnect::core::{
     CoreGenderClaim, CoreIdTokenVerifier, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm,
@@ -10,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::discovery::Metadata;
+use super::{Discovery, OidcError, describe};
 use crate::context::Context;
 
 /// The tolerance for `nbf`, in seconds.

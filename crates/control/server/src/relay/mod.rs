@@ -17,7 +17,6 @@ mod waiters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::runtimes::Runtimes;
 use icefield_api::operations::Relay as RelayOperation;
 use icefield_api::{Alive, Heartbeat, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 use icefield_client::{Client, Http};
@@ -40,6 +39,7 @@ use crate::compute_limit::ComputeLimit;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::monitoring::Monitoring;
+use crate::runtimes::Runtimes;
 
 /// The requests of this server's agents that wait for the leader or for a change.
 pub(crate) struct Relay {

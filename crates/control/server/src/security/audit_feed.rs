@@ -1,9 +1,9 @@
-use icefield_backoff::Backoff;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use icefield_fs::write_private;
 use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
 //! Bounds the images in a Podman storage that only Icefield uses: it keeps the steps of each stack's last build.
 
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::{fs, io};
 
 use icefield_command::environment::user_state_dir;
+use icefield_process::{Run, SHORT};
 use icefield_spec::Revision;
 
 use super::store::RETENTION;

@@ -1,6 +1,5 @@
 //! Builds images with the user's Podman, and imports its `localhost/…` images.
 
-use icefield_process::{Run, SHORT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use icefield_command::CommandError;
+use icefield_process::{Run, SHORT};
 use icefield_registry::Endpoint;
 use icefield_spec::{Dockerfile, ImageReference, StoredImage};
 use rustix::fs::Access;

@@ -10,13 +10,13 @@ mod receive;
 mod unpack;
 mod unpacked;
 
-use icefield_fs::RESERVED_BYTES;
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use icefield_fs::RESERVED_BYTES;
 use parking_lot::Mutex;
 
 pub use self::closures::manifest_narinfos;

@@ -1,4 +1,3 @@
-use icefield_fs::RESERVED_BYTES;
 use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File};
@@ -6,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use icefield_fs::RESERVED_BYTES;
 use icefield_fs::remove_tree;
 
 use super::{MAX_PACKAGE_SIZE, Packages, info};

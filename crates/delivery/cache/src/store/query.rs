@@ -1,13 +1,13 @@
-use icefield_process::Run;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_process::Run;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use std::process::Command;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::compression::Compression;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{emit, name, plans, shop};
 use icefield_emit::{Emitter, Target, Tree};
 use icefield_spec::{ReplicaIndex, Spec};
+
+use crate::common::{emit, name, plans, shop};
 
 fn changed<'a>(before: &'a Tree, after: &'a Tree) -> BTreeSet<&'a str> {
     let paths: BTreeSet<&str> = before.iter().chain(after.iter()).map(|(path, _)| path).collect();

@@ -10,7 +10,6 @@ mod sync;
 mod urls;
 mod worker;
 
-use icefield_process::{Run, SHORT};
 use std::path::Path;
 use std::process::Command;
 
@@ -18,6 +17,7 @@ use icefield_api::PlanReport;
 use icefield_build::BuildOptions;
 use icefield_client::Client;
 use icefield_command::CommandError;
+use icefield_process::{Run, SHORT};
 
 pub use self::deploy::{push, rollback, unknown_stack};
 pub use self::remote_build::run_remote_build;

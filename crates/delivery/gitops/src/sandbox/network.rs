@@ -2,7 +2,6 @@
 //!
 //! `slirp4netns` parses the build's packets, so under a root endpoint it has a UID of its own. That user owns the namespace.
 
-use icefield_process::{Run, SHORT};
 use std::ffi::OsStr;
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Stdio};
 
 use icefield_datapath::{BuildAccess, Netlink, build_rules};
+use icefield_process::{Run, SHORT};
 use rustix::process::geteuid;
 
 use super::{KillOnDrop, NETWORK_UID};

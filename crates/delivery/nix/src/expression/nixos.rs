@@ -1,11 +1,11 @@
 //! The expressions for NixOS systems: containers, guests, bases and images.
 
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 
 use icefield_emit::{base_files, module_files, nix_string};
+use icefield_process::{Run, SHORT};
 use icefield_spec::{Base, Microvm, Name, NixModule, NixosContainer, Port, Spec, Vmm};
 
 use super::{FLAKE, Files, Writer, absolute, head, names};

@@ -1,14 +1,14 @@
 //! Runs the user's start and stop commands in the background, so that a slow one delays no other machine.
 
-use icefield_process::Run;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
+use std::process::Command;
 use std::process::Stdio;
 
+use icefield_process::Run;
 use icefield_spec::Name;
-use std::process::Command;
 use tokio::task::JoinSet;
 
 use super::decide::{Hook, TIMEOUT};

@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::pool_image::PoolImage;
 use icefield_api::{ApplyRequest, NodeState, PoolLimit};
 use icefield_client::Client;
 use icefield_command::client::NO_WAIT;
@@ -13,6 +12,7 @@ use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
 
 use super::Site;
 use crate::join::{TokenHolder, create_token, free_names, server_urls};
+use crate::pool_image::PoolImage;
 
 /// The memory reserved for a VM's operating system, in bytes.
 const SYSTEM_MEMORY: u64 = 512 << 20;

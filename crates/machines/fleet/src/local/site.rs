@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::pool_image::PoolImage;
 use icefield_client::Client;
 use icefield_command::environment::{own_binary, runtime, user_state_dir};
 use icefield_command::{CommandError, Reporter};
@@ -17,6 +16,8 @@ use icefield_provision::local::{Bridge, Detached, LocalMachine};
 use icefield_provision::seed::SeedDirectory;
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
+
+use crate::pool_image::PoolImage;
 
 /// The seed server's port.
 const SEED_PORT: u16 = 7780;

@@ -5,7 +5,7 @@ use super::shell::quoted;
 use super::{PROGRAM, Program, Shell};
 
 /// The name of the timer that rolls back an unconfirmed upgrade.
-pub(super) const ROLLBACK_TIMER: &str = "icefield-upgrade";
+pub(super) const ROLLBACK_TIMER: &str = icefield_api::ClusterVersion::ROLLBACK_TIMER;
 
 /// An in-place upgrade of the binary on one machine.
 ///

@@ -1,10 +1,10 @@
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
 use std::io::{self};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_process::{Run, SHORT};
 use icefield_spec::Name;
 use serde_json::Value;
 

@@ -9,6 +9,9 @@ use crate::{Condition, FullDisk};
 pub struct Servers {
     /// The schema version of the response.
     pub schema: u32,
+    /// The cluster version. A release that does not support it cannot be installed any more.
+    #[serde(default)]
+    pub cluster_version: crate::ClusterVersion,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
     /// The active health conditions of the servers.

@@ -11,8 +11,18 @@ impl ClusterVersion {
     /// The version that every cluster starts with.
     pub const FIRST: Self = Self(1);
 
+    /// The name of the transient systemd timer that rolls back an unconfirmed upgrade.
+    pub const ROLLBACK_TIMER: &str = "icefield-upgrade";
+
     /// The newest version that this program supports.
     pub const SUPPORTED: Self = Self(1);
+
+    /// Returns the newest version that a server on this machine can promise to support. While the timer of an unconfirmed upgrade may still put an
+    /// older program back, that is only the first.
+    pub fn of_this_machine() -> Self {
+        let timer = format!("/run/systemd/transient/{}.timer", Self::ROLLBACK_TIMER);
+        if std::path::Path::new(&timer).exists() { Self::FIRST } else { Self::SUPPORTED }
+    }
 
     /// Returns the version with this number.
     pub const fn new(number: u32) -> Self {

@@ -1,6 +1,6 @@
-use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 
+use icefield_backoff::Backoff;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -9,13 +9,13 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Moment;
 use icefield_api::{Exit, ReplicaState};
 use icefield_plan::Incarnation;
 use icefield_plan::{Epoch, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
 
 use super::{Action, CheckKind, CheckResult, Event, InitialState, NodeState, NodeTarget, Timings, decide};
+use crate::Moment;
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()

@@ -1,9 +1,9 @@
-use icefield_process::Run;
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Duration;
 
+use icefield_process::Run;
 use icefield_spec::StorePath;
-use std::process::Command;
 
 use super::host::SystemConfig;
 

@@ -1,18 +1,18 @@
-use icefield_process::Run;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::process::{ExitStatus, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::{Sources, boot_settings};
+use icefield_process::Run;
 use icefield_runtime::data::trash::delete_or_warn;
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{BootSettings, StorePath, Timestamp};
-use std::process::Command;
 
 use super::attempt::{MachineChange, MachineState, PreviousSystem};
 use super::clock::Clock;

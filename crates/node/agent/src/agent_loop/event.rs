@@ -1,5 +1,6 @@
 use std::io;
 
+use icefield_agent_core::{CheckKind, CheckResult};
 use icefield_api::{BackupReport, BackupTaskState, NodeSecrets, UnitFailures, VolumeCopy};
 use icefield_plan::ReplicaId;
 use icefield_spec::Health;
@@ -17,7 +18,6 @@ use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
 use crate::servers::{AckedHeartbeat, Offered};
 use crate::volumes::Scan;
-use icefield_agent_core::{CheckKind, CheckResult};
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(super) enum AgentEvent {

@@ -1,6 +1,5 @@
 //! Derives the node's mesh config from its node config and its running replicas.
 
-use crate::host::shares_machine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,6 +12,7 @@ use tokio::sync::watch;
 
 use super::AgentLoop;
 use super::server_link::set;
+use crate::host::shares_machine;
 use crate::mesh::{AddressBook, Firewall, MeshInput, MeshState, MeshTargets};
 use crate::replica::listening_addresses;
 

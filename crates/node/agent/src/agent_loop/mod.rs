@@ -21,7 +21,6 @@ mod system;
 mod tasks;
 mod volumes;
 
-use crate::outbox::Outbox;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -66,6 +65,7 @@ use crate::files::ReloadSchedule;
 use crate::generation::GenerationSelector;
 use crate::log_sinks::LogSinks;
 use crate::metrics::MetricsCollector;
+use crate::outbox::Outbox;
 use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AckedHeartbeat;

@@ -1,11 +1,11 @@
 //! Has drivers prepare units, for example by unpacking an image. Replicas wait for this as they do for closures, so the previous revision
 //! keeps running meanwhile.
 
-use icefield_backoff::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use icefield_plan::NodeConfig;
 use icefield_runtime::driver::Drivers;
 use icefield_spec::{Revision, Unit};

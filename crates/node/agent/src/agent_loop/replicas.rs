@@ -1,5 +1,6 @@
 //! Starts replicas, and handles the events of their runs.
 
+use icefield_agent_core::{CheckResult, Event};
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
 use icefield_runtime::StartError;
@@ -11,7 +12,6 @@ use super::renderer::RenderPurpose;
 use super::{AgentEvent, AgentLoop, HealthCheckEvent, watch_memory};
 use crate::files::{RenderedFile, TemplateRevision};
 use crate::replica::{RunEvent, TaggedRunEvent, used_ports_from};
-use icefield_agent_core::{CheckResult, Event};
 
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.

@@ -1,5 +1,6 @@
 //! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
+use icefield_agent_core::has_lost_endpoint;
 use icefield_api::{NodeProblem, NodeProblemKind, ReplicaReport, ReplicaState};
 use icefield_plan::ReplicaId;
 
@@ -9,7 +10,6 @@ use crate::activation::ActivationInput;
 use crate::demand::DemandSource;
 use crate::replica::Startup;
 use crate::servers::Report;
-use icefield_agent_core::has_lost_endpoint;
 
 impl AgentLoop {
     /// Publishes the current state to the servers and the activation controller, and persists replica health.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use icefield_agent_core::{CheckKind, CheckResult, NodeState};
 use icefield_api::{TraceParent, UnitFailures};
 use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
@@ -25,7 +26,6 @@ use crate::replica::{
     Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
 };
 use crate::volumes::{LeaseTerm, Mounter, VolumeClaim, chown_directories};
-use icefield_agent_core::{CheckKind, CheckResult, NodeState};
 
 /// The current or last run (one start of the process, until its exit) of each replica.
 pub(super) struct Runs {

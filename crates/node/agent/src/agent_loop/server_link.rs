@@ -1,6 +1,5 @@
 //! The tasks that communicate with the servers and with other nodes, and the values that the loop passes to them.
 
-use super::AgentEvent;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
+use super::AgentEvent;
 use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::backups::{BackupContext, BackupTasks};

@@ -2,14 +2,14 @@
 //!
 //! The holder repeats it even after a success: during a partition, another node may have claimed the address unnoticed.
 
-use icefield_backoff::Backoff;
-use icefield_process::{Run, Running, checked};
 use std::collections::BTreeMap;
 use std::io::{self};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use icefield_backoff::Backoff;
+use icefield_process::{Run, Running, checked};
 use serde::{Deserialize, Serialize};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

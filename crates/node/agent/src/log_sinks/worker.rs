@@ -1,9 +1,9 @@
-use icefield_backoff::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use icefield_api::{LogSinkFailure, SecretValue};
+use icefield_backoff::Backoff;
 use icefield_spec::{LogSink, SecretName, ServiceName};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use icefield_agent_core::NodeState;
 use icefield_api::{LastExit, TraceParent};
 use icefield_openmetrics::exposition::image_of;
 use icefield_plan::{NodeConfig, ReplicaId};
@@ -12,7 +13,6 @@ use icefield_runtime::launch::Outcome;
 use icefield_spec::{Bytes, Millis, Name, Revision};
 
 use crate::volumes::VolumeDirectories;
-use icefield_agent_core::NodeState;
 
 /// In-memory metrics of the desired replicas and of the node.
 #[derive(Debug, Default)]

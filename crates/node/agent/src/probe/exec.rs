@@ -1,12 +1,12 @@
-use icefield_process::{Run, last_line};
 use std::ffi::OsString;
+use std::process::Command;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use icefield_process::{Run, last_line};
 use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ProgramSpec};
 use icefield_spec::expand_all;
-use std::process::Command;
 
 use super::CheckFailure;
 

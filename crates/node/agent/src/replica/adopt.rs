@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use icefield_agent_core::InitialState;
 use icefield_api::Exit;
 use icefield_cgroup::OrphanProcesses;
 use icefield_plan::ReplicaId;
@@ -13,7 +14,6 @@ use rustix::process::{Pid, Signal};
 
 use super::supervisor::{kill_orphans, outcome};
 use super::watch::RunWatch;
-use icefield_agent_core::InitialState;
 
 /// The state in which a previous agent left a replica.
 pub(crate) struct Adopted {

@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use icefield_agent_core::drain;
 use icefield_api::TraceParent;
 use icefield_cgroup::Cgroups;
 use icefield_fs::untrusted::remove_tree;
@@ -28,7 +29,6 @@ use crate::LogLimits;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
 use crate::secrets::{SecretEnv, SecretStore, secret_variables};
 use crate::volumes::VolumeDirectories;
-use icefield_agent_core::drain;
 
 /// The stop signal for the monitor of a container or virtual machine.
 const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };

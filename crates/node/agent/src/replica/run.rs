@@ -14,9 +14,9 @@ use icefield_runtime::process::{Process, lock_holder, signal_group, signal_numbe
 use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::time::Uptime;
 use icefield_spec::Revision;
+use rustix::process::{Pid, Signal};
 
 use crate::files::TemplateRevision;
-use rustix::process::{Pid, Signal};
 
 /// One execution of a replica, from its start to its exit.
 #[derive(Debug)]

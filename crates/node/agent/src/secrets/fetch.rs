@@ -1,7 +1,7 @@
-use icefield_api::NodeSecrets;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use icefield_api::NodeSecrets;
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::{Name, SecretVersion};
 use tokio::sync::watch;

@@ -1,9 +1,9 @@
-use icefield_backoff::Backoff;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use icefield_client::Client;
 use icefield_spec::Name;
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
-use icefield_client::{ClientError, TracedGeneration};
 use std::time::Duration;
 
+use icefield_client::{ClientError, TracedGeneration};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_runtime::time::wait_at_most;
 use icefield_spec::Name;

@@ -1,6 +1,6 @@
-use icefield_backoff::Backoff;
 use std::time::Duration;
 
+use icefield_backoff::Backoff;
 use icefield_client::Keyring;
 use icefield_spec::Revision;
 use tokio::sync::watch;

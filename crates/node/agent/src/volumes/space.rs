@@ -1,9 +1,9 @@
-use icefield_fs::RESERVED_BYTES;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use icefield_fs::DiskSpace;
+use icefield_fs::RESERVED_BYTES;
 use icefield_spec::Bytes;
 
 /// The number of inodes that a copy must leave free, or a tenth of those of a small disk.

@@ -1,12 +1,12 @@
 //! Runs the node's programs for network volumes.
 
-use icefield_process::Run;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
+use icefield_process::Run;
 use icefield_runtime::driver::find_executable;
-use std::process::Command;
 
 /// The timeout for each command, so that an unreachable server cannot block a replica forever.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -112,7 +112,7 @@ async fn a_check_leaves_nothing_behind() {
     let fixture = Fixture::running().await;
     let pid = fixture.path("pid");
     let mut unit = exec(&["sleep", "1000"]);
-    unit.health = Some(check(&format!("setsid sleep 1000 & echo $$! > {}", pid.display())));
+    unit.health = Some(check(&format!("setsid sleep 1000 & echo $$! > {}; trap '' TERM; kill 0", pid.display())));
     fixture.want(1, &[("web/0", &unit)]);
     fixture.healthy("web/0").await;
     let started = number_in(&pid).await;

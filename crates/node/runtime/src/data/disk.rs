@@ -1,8 +1,8 @@
-use icefield_fs::DiskSpace;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use icefield_api::FullDisk;
+use icefield_fs::DiskSpace;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 

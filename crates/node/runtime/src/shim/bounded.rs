@@ -36,7 +36,8 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     if let Err(error) = set_child_subreaper(Some(getpid())) {
         return fail(&error);
     }
-    let mut child = match command.spawn() {
+    // A script that cleans up with `kill 0` must not hit this process.
+    let mut child = match command.process_group(0).spawn() {
         Ok(child) => child,
         Err(error) => return fail(&format!("cannot execute {}: {error}", command.get_program().display())),
     };

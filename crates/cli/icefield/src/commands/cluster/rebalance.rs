@@ -1,4 +1,3 @@
-use icefield_process::{Run, UNLIMITED};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_command::rollout::{RolloutScope, StatusFollower};
+use icefield_process::{Run, UNLIMITED};
 use icefield_spec::Millis;
 
 use crate::args::{ClusterArgs, JsonArgs};

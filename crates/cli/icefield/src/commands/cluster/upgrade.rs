@@ -1,14 +1,15 @@
 //! Rolling upgrades of the icefield binary across a cluster.
 
-use icefield_process::{Run, SHORT};
 use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
+use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_fleet::upgrade;
 use icefield_fleet::upgrade::{Candidate, Fleet, UpgradeOptions, waves};
+use icefield_process::{Run, SHORT};
 use icefield_provision::install::{PROGRAM, Program};
 use icefield_spec::{Millis, Name};
 
@@ -57,6 +58,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
     let runtime = connect::runtime()?;
     let program = program_or_own(arguments.to.as_deref(), "--to")?;
+    // Another binary may not even run here. If it is too old, the first server fails, and is rolled back.
+    let (current, supported) = (runtime.block_on(client.members())?.cluster_version, ClusterVersion::SUPPORTED);
+    if arguments.to.is_none() && current > supported {
+        return Err(CommandError::new(format!(
+            "the cluster is at version {current}, but this icefield supports only version {supported}"
+        ))
+        .hint("it is too late to roll back; nothing was changed"));
+    }
     let UpgradeArgs { parallel, healthy_for, deadline, .. } = *arguments;
     let options = UpgradeOptions {
         only: arguments.only.clone(),

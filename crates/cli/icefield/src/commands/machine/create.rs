@@ -1,4 +1,3 @@
-use icefield_process::{Run, SHORT};
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::process::Stdio;
@@ -7,6 +6,7 @@ use clap::{Args, ValueEnum};
 use icefield_command::CommandError;
 use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
 use icefield_fleet::pool_image::{ImageOptions, find_pool};
+use icefield_process::{Run, SHORT};
 use icefield_provision::image::Format;
 use icefield_provision::local::{LocalMachine, SeedForm};
 use icefield_spec::{Bytes, Millis, Name};

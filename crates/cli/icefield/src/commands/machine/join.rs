@@ -1,5 +1,3 @@
-use icefield_backoff::Backoff;
-use icefield_process::{Run, SHORT};
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -10,10 +8,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
+use icefield_backoff::Backoff;
 use icefield_client::JoinError;
 use icefield_command::CommandError;
 use icefield_command::paint::one_line;
 use icefield_fleet::local::CONSOLE_PREFIX;
+use icefield_process::{Run, SHORT};
 use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
 use icefield_provision::install::{AGENT_DATA, AGENT_PORT, Unit};
 use rustix::fs::OFlags;

@@ -10,12 +10,13 @@ mod slots;
 mod targets;
 mod tasks;
 
-use crate::reconcile::controllers::Pass;
 use std::collections::BTreeSet;
 
 use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupSnapshot, BackupTaskState};
 use icefield_plan::{BackupAction, BackupTaskId};
 use icefield_spec::{Millis, ServiceName, Timestamp};
+
+use crate::reconcile::controllers::Pass;
 
 pub(super) use self::agenda::BackupAgenda;
 pub use self::restore_plan::plan_restore;

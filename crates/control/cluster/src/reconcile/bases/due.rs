@@ -1,4 +1,3 @@
-use crate::reconcile::controllers::Pass;
 use icefield_api::{RolloutPhase, SystemEntry, SystemState};
 use icefield_placement::ReplicaId;
 use icefield_spec::{Strategy, Wait};
@@ -6,6 +5,7 @@ use icefield_spec::{Strategy, Wait};
 use super::base_views;
 use super::view::{BaseView, Member, NodeProgress};
 use crate::Command;
+use crate::reconcile::controllers::Pass;
 use crate::state::{BaseStep, SwitchProgress};
 
 /// Returns the new outcomes of nodes' systems, and the next step of each base that can continue.

@@ -10,14 +10,14 @@ mod spread;
 mod view;
 mod waits;
 
-use crate::reconcile::controllers::Pass;
 use icefield_api::{RolloutAction, RolloutPhase};
 use icefield_spec::ServiceName;
+use view::RolloutView;
 
 use super::dependencies::UnmetDependency;
 use crate::Command;
+use crate::reconcile::controllers::Pass;
 use crate::state::RolloutStep;
-use view::RolloutView;
 
 pub(crate) use waits::waits_for;
 

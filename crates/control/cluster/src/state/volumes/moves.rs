@@ -277,7 +277,7 @@ impl State {
         reason: MoveAbort,
     ) -> Effect {
         let Some(aborted) = self.take_move(replica, number) else { return Effect::Nothing };
-        let event = self.resume_originals(aborted, reason);
+        let event = self.resume_originals(at, aborted, reason);
         self.log(at, event);
         Effect::Basis
     }
@@ -290,14 +290,15 @@ impl State {
                 owners.iter().flat_map(|owner| self.volumes.attached(owner)).map(|record| record.id).collect();
             if owners != running.owners || !attached.iter().eq(running.epochs.keys()) {
                 self.moves.remove(&replica);
-                events.add(self.resume_originals(running, MoveAbort::OwnerChanged));
+                events.add(self.resume_originals(events.at(), running, MoveAbort::OwnerChanged));
             }
         }
     }
 
     /// Makes the originals of an aborted move newer than any copy that it has left. Returns the event.
-    fn resume_originals(&mut self, aborted: VolumeMove, reason: MoveAbort) -> EventDetails {
-        let VolumeMove { owner, from, to, epochs, .. } = aborted;
+    fn resume_originals(&mut self, at: Timestamp, aborted: VolumeMove, reason: MoveAbort) -> EventDetails {
+        let VolumeMove { owner, owners, from, to, epochs, .. } = aborted;
+        owners.iter().for_each(|owner| self.distrust_reports(owner, at));
         let is_original = |record: &VolumeRecord| record.node == from && epochs.contains_key(&record.id);
         // Another service may have taken them over.
         let owners = self.volumes.iter().filter(|(_, record)| is_original(record)).map(|(owner, _)| owner.clone());
@@ -310,6 +311,14 @@ impl State {
             });
         }
         EventDetails::Volume(VolumeEvent::MoveAborted { owner, from, to, reason })
+    }
+
+    /// Makes earlier reports about the users of `owner` count as outdated. Their agents may be about to stop them for work that has been
+    /// aborted, so other work must not count on them.
+    pub(super) fn distrust_reports(&mut self, owner: &VolumeOwner, at: Timestamp) {
+        for replica in self.placed_replicas(owner) {
+            self.placed.touch_decision(&replica, at);
+        }
     }
 
     fn take_move(&mut self, replica: &ReplicaId, number: StateVersion) -> Option<VolumeMove> {

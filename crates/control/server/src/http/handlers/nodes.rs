@@ -1,4 +1,3 @@
-use crate::relay::MAX_AGENT_WAIT;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use crate::http::headers::TRACES_OF_REPLICAS;
 use crate::http::reading::{Encoded, Read, ReadResponse};
 use crate::http::watch::{self, IndexSource, Watch};
 use crate::http::write::JsonWrite;
+use crate::relay::MAX_AGENT_WAIT;
 
 /// Cordons, drains, uncordons or removes a node.
 pub(crate) async fn node(

@@ -1,6 +1,5 @@
 //! The recovery key, the credentials of repositories, and the backups of the control plane.
 
-use crate::context::{credentials, key_to_seal_with};
 use std::sync::Arc;
 
 use axum::Json;
@@ -14,6 +13,7 @@ use icefield_cluster::access::Caller;
 use icefield_cluster::state::DisasterRecoveryStep;
 use icefield_plan::RepositoryId;
 
+use crate::context::{credentials, key_to_seal_with};
 use crate::error::{ApiError, AuditedDenial, outcome_to_result, vault_error};
 use crate::http::app::{App, name};
 use crate::http::auth::guard::audit_denial;

@@ -1,5 +1,3 @@
-use crate::context::key_to_seal_with;
-use crate::error::{ApiError, outcome_to_result, vault_error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,6 +19,8 @@ use icefield_spec::{
 };
 use serde::Deserialize;
 
+use crate::context::key_to_seal_with;
+use crate::error::{ApiError, outcome_to_result, vault_error};
 use crate::http::app::{App, name};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;

@@ -169,7 +169,8 @@ async fn servers(app: &App) -> Servers {
         .iter()
         .map(|condition| icefield_cluster::view::machine_condition(condition, app.clock.now()))
         .collect();
-    Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
+    let cluster_version = app.group.state().await.cluster_version;
+    Servers { schema: SCHEMA, cluster_version, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 
 /// Generates a Raft ID. It is large and random, but small enough that every JSON parser reads it exactly.

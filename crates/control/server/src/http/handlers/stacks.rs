@@ -1,6 +1,5 @@
 //! The stacks of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
 
-use icefield_cluster::access::check_request_size;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -9,6 +8,7 @@ use icefield_api::{
     ApplyRequest, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Release, Releases, SCHEMA, Stack, StackStatus, Stacks,
 };
 use icefield_cluster::State as Agreed;
+use icefield_cluster::access::check_request_size;
 use icefield_cluster::state::{Author, Claims, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
 

@@ -1,11 +1,11 @@
 //! Delivers an alert to one receiver.
 
-use icefield_process::Run;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
 use icefield_api::Alert;
+use icefield_process::Run;
 use icefield_raft::blocking;
 use icefield_spec::{AlertReceiver, EmailReceiver};
 use lettre::message::header::ContentType;

@@ -8,12 +8,12 @@ mod debounce;
 mod deliver;
 mod ledger;
 
-use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{Alert, Condition, ConditionKind, EventKind, SCHEMA, Silence};
+use icefield_backoff::Backoff;
 use icefield_cluster::observe::FindingSource;
 use icefield_cluster::view;
 use icefield_raft::Leader;

@@ -1,10 +1,10 @@
 //! Reads charts from the Prometheus that is declared.
 
-use icefield_client::prometheus::{Series, Times};
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use icefield_api::{SCHEMA, SeriesSource, TimeSeries};
+use icefield_client::prometheus::{Series, Times};
 use icefield_spec::{HttpEndpoint, Timestamp};
 
 use super::{QueryError, ask};

@@ -1,9 +1,9 @@
 //! Evaluates an instant query to one number, and checks that its data is fresh.
 
-use icefield_client::prometheus::QueryResult;
 use std::time::Duration;
 
 use icefield_api::Line;
+use icefield_client::prometheus::QueryResult;
 use icefield_spec::{HttpEndpoint, Millis};
 use serde_json::Value;
 

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::nix::Nix;
-use crate::common::unit_words::split;
-use crate::common::{emit, emitted, expected, name, plans, shop};
 use icefield_emit::Target;
 use icefield_plan::Placement;
 use icefield_plan::{Fleet, compile};
 use icefield_spec::{NixSource, Run, Spec};
 use serde_json::{Value, json};
+
+use crate::common::nix::Nix;
+use crate::common::unit_words::split;
+use crate::common::{emit, emitted, expected, name, plans, shop};
 
 fn keys(value: &Value) -> BTreeSet<&str> {
     value.as_object().map(|fields| fields.keys().map(String::as_str).collect()).unwrap_or_default()

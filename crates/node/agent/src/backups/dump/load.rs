@@ -4,7 +4,6 @@
 //! not reported as healthy, and so gets no traffic. This depends on neither the servers nor a task, so no cancellation or crash can expose
 //! half of the data.
 
-use icefield_backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -15,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::{Line, ReplicaReport, ReplicaState};
+use icefield_backoff::Backoff;
 use icefield_fs::untrusted::{Handle, remove_tree};
 use icefield_plan::{ReplicaId, VolumeId};
 use icefield_runtime::data::VolumeDir;

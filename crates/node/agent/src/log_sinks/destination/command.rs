@@ -1,13 +1,13 @@
-use icefield_process::{Run, last_line};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
+use std::process::Command;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use icefield_process::{Run, last_line};
 use icefield_spec::Name;
 use serde_json::json;
-use std::process::Command;
 
 use super::Failure;
 use crate::log_sinks::line::LogLine;

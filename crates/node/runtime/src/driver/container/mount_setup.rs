@@ -2,7 +2,6 @@
 //!
 //! The monitor does this, so it counts against the replica's limits. Without root, it runs `shim mounts` in Podman's user namespace.
 
-use icefield_fs::RESERVED_BYTES;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -10,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use icefield_fs::RESERVED_BYTES;
 use icefield_fs::untrusted::Handle;
 use icefield_spec::{Name, Revision};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};

@@ -1,6 +1,5 @@
 //! The read-only files that a node's virtual machines share. Each is generated once, and named after its source.
 
-use icefield_process::{Run, SHORT};
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -9,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use icefield_process::{Run, SHORT};
 use procfs::process::{MMapPath, Process};
 
 use crate::context::Context as _;

@@ -1,4 +1,3 @@
-use icefield_process::{Run, SHORT};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -12,6 +11,7 @@ use icefield_command::environment::own_binary;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
 use icefield_gitops::{Developer, Endpoint, Listener, check_tools, run_sync_loop, serve_socket};
 use icefield_pki::certificate_config;
+use icefield_process::{Run, SHORT};
 use tokio::net::UnixListener;
 
 use super::options::EndpointArgs;

@@ -249,6 +249,7 @@ impl State {
 
     pub(super) fn abort_restore(&mut self, at: Timestamp, owner: &VolumeOwner, failure: BackupFailure) {
         let Some(restore) = self.backups.restores.remove(owner) else { return };
+        self.distrust_reports(owner, at);
         self.backups.take_tasks(|task| task.restore.as_ref() == Some(owner));
         self.backups.abandoned.extend(restore.snapshots.keys().copied());
         while self.backups.abandoned.len() > MAX_ABANDONED {
