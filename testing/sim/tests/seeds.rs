@@ -95,6 +95,11 @@ fn a_replica_whose_move_was_aborted_counts_as_available_only_once_it_is_reported
     restores::stores::run(65).unwrap();
 }
 
+#[test]
+fn a_store_does_not_shrink_to_a_primary_that_has_just_died() {
+    restores::stores::run(546).unwrap();
+}
+
 fn assert_stores_keep_their_writes(seeds: Range<u64>) {
     let faults: BTreeSet<_> = seeds.flat_map(|seed| restores::stores::run(seed).unwrap()).collect();
     for fault in ["one replica", "three replicas", "drain", "restart of one", "move", "power cut", "release"] {

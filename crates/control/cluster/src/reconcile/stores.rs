@@ -77,12 +77,19 @@ pub(super) fn next_to_retire(
     }
     // The others must notice that the previous member has left, and their reports must be from after that.
     for (owner, record) in state.volumes.of_service(name) {
-        if let crate::state::Usage::Orphaned { since, reason: OrphanReason::Retired } = record.usage
-            && let Some(former) = owner.replica().filter(|former| !members.contains_key(&former.index))
-            && (now - since < healthy_for && since <= now
-                || state.is_available(&record.node) && seen.report(record.node.as_str(), &former).is_some())
+        let crate::state::Usage::Orphaned { since, reason: OrphanReason::Retired } = record.usage else { continue };
+        let Some(former) = owner.replica().filter(|former| !members.contains_key(&former.index)) else { continue };
+        if now - since < healthy_for && since <= now
+            || state.is_available(&record.node) && seen.report(record.node.as_str(), &former).is_some()
         {
             return Err(format!("{former} to leave"));
+        }
+        // A primary that has just died still looks active, while its successor has lost its quorum and looks like a standby.
+        let is_silent = |view: &&ReplicaView<'_>| {
+            view.serves() && view.assignment.is_some_and(|at| now - seen.heartbeat_age(at.node.as_str(), now) <= since)
+        };
+        if let Some(silent) = views.iter().find(is_silent).filter(|_| since <= now) {
+            return Err(format!("a report about {}", silent.id));
         }
     }
     let leads = |view: &ReplicaView<'_>| {
