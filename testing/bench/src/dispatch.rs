@@ -8,7 +8,6 @@ use crate::{
 };
 
 /// Runs the selected benchmark, and prints its report.
-#[expect(clippy::too_many_lines, reason = "one arm for each benchmark")]
 pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
