@@ -84,7 +84,7 @@ fn record(fixture: &Path) {
     output(tar.args(excluded).args(["data", "backup", "recovery.key"]));
 }
 
-fn start<'a>(environment: &'a TestEnvironment, more: &[&str]) -> DevCluster {
+fn start(environment: &TestEnvironment, more: &[&str]) -> DevCluster {
     let cluster = DevCluster::with_data(environment, environment.path("data"));
     environment.ok(["dev", "--data=data", "--servers=1", "--detach", "--timeout=5m"].iter().chain(more));
     cluster

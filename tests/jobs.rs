@@ -32,7 +32,7 @@ fn starts(file: &Path) -> usize {
 }
 
 /// Starts `icefield dev`, and does not wait until anything is healthy.
-fn start<'a>(environment: &'a TestEnvironment, file: &Path) -> (Child, DevCluster) {
+fn start(environment: &TestEnvironment, file: &Path) -> (Child, DevCluster) {
     let child = environment.command().arg("dev").arg(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     (child, DevCluster::running_already(environment))
 }

@@ -40,7 +40,7 @@ impl Pusher {
     }
 
     /// Starts `icefield dev --push` for this user. `more` holds extra arguments, such as the fleet's file.
-    pub(crate) fn start_dev<'a>(&mut self, environment: &'a TestEnvironment, more: &[&str]) -> DevCluster {
+    pub(crate) fn start_dev(&mut self, environment: &TestEnvironment, more: &[&str]) -> DevCluster {
         let cluster = DevCluster::running_already(environment);
         let said = environment.ok([&["dev", "--push", "--detach", "--ssh-key", &self.public_key()], more].concat());
         let (_, port) = said.split_once("git remote add icefield ssh://git@127.0.0.1:").expect(&said);

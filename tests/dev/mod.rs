@@ -32,7 +32,7 @@ fn pids(status: &Value) -> Vec<u64> {
 }
 
 /// Starts `icefield dev` in the foreground, and waits until all replicas are healthy.
-fn foreground<'a>(environment: &'a TestEnvironment, file: &Path, output: Stdio) -> (Child, DevCluster) {
+fn foreground(environment: &TestEnvironment, file: &Path, output: Stdio) -> (Child, DevCluster) {
     let child = environment.command().arg("dev").arg(file).stdout(output).stderr(Stdio::null()).spawn().unwrap();
     let cluster = DevCluster::running_already(environment);
     cluster.until("all is healthy", all_healthy);

@@ -24,7 +24,7 @@ socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTT
 "#;
 
 /// Starts a node with capacity for five replicas of `web`, whose queue length is `load`.
-fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster {
+fn start(environment: &TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster {
     let program = environment.write("worker.py", WORKER);
     let load = environment.write("load", load);
     let text = format!(

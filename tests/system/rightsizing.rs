@@ -30,7 +30,7 @@ while True:
 ";
 
 /// Starts `web`, which runs [`HOG`] with the file `load`.
-fn start<'e>(environment: &'e TestEnvironment, size: &str) -> DevCluster {
+fn start(environment: &TestEnvironment, size: &str) -> DevCluster {
     let program = environment.write("hog.py", HOG);
     let load = environment.write("load", "1");
     let text = format!(

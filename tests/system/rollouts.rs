@@ -76,7 +76,7 @@ fn file(environment: &TestEnvironment, name: &str, version: &str, update: &str) 
     environment.write(name, &text)
 }
 
-fn start<'a>(environment: &'a TestEnvironment, update: &str) -> DevCluster {
+fn start(environment: &TestEnvironment, update: &str) -> DevCluster {
     DevCluster::start(environment, &file(environment, "watched.star", "v1", update), None)
 }
 

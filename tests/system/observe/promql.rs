@@ -21,7 +21,7 @@ socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTT
 
 /// Starts a cluster with `services`, and a Prometheus that scrapes it every second. `exporter(name, file)` declares a service that runs
 /// [`EXPORTER`].
-fn start<'e>(environment: &'e TestEnvironment, services: &str) -> (DevCluster, Helper) {
+fn start(environment: &TestEnvironment, services: &str) -> (DevCluster, Helper) {
     require::programs(&["prometheus", "python3"]);
     let address = format!("127.0.0.1:{}", icefield_lab::reserve_port().unwrap().port());
     let program = environment.write("exporter.py", EXPORTER);
