@@ -97,8 +97,11 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     upgrade(&fleet.machines.keys().map(|name| format!("--only {name} ")).collect::<String>()).unwrap();
     operator.run(r#"icefield check --json | sed '1s/{/{"motd": "hello",/' > next.json"#);
     let use_feature = || operator.try_run("icefield apply --yes --no-wait next.json");
-    let refusal = use_feature().unwrap_err();
-    assert!(refusal.contains(&format!("needs a newer Icefield than node/{HOME}")), "{refusal}");
+    // The leader may not have heard yet that the last server's upgrade is confirmed.
+    wait_for("a refusal that names only the node", || {
+        let refusal = use_feature().unwrap_err();
+        refusal.contains(&format!("needs a newer Icefield than node/{HOME}")).then_some(()).ok_or(refusal)
+    });
     app.push_release(fleet);
 
     // A lost node does not hold the cluster back. It returns to a config that it cannot read.
