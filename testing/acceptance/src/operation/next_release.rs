@@ -107,7 +107,7 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     // A lost node does not hold the cluster back. It returns to a config that it cannot read.
     fleet.home.shell().run("systemctl stop icefield-agent");
     fleet.wait_for_status("the older node to be lost", |status| status.check_node(HOME, "lost"));
-    // A server that may still roll itself back does, however.
+    // A server with a pending rollback holds the cluster version back.
     let (name, server) = fleet.machines.first_key_value().unwrap();
     server.shell().run("systemd-run --unit icefield-upgrade --on-active 1h true");
     let plan = || operator.try_run("icefield plan next.json").err().filter(|error| error.contains("needs a newer"));
