@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::dev_cluster::all_healthy;
 use crate::machine::Machine as ThisMachine;
+use crate::processes::die_with_parent;
 use crate::random::Random;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
@@ -71,7 +72,7 @@ pub(crate) async fn measure(
         servers.local.agent(
             &format!("n{number}"),
             &[],
-            &["--address", &address, "--plain=token", "--server", &urls.join(",")],
+            &["--address", &address, "--plain=token", "--server", &urls.join(","), &die_with_parent()],
         );
     }
     until(&servers, |status| status.nodes.iter().all(|node| node.state == icefield_api::NodeState::Ready)).await?;

@@ -28,3 +28,8 @@ impl Drop for Processes {
         }
     }
 }
+
+/// Returns the option that ends a server or an agent with this process, even if that is killed.
+pub(crate) fn die_with_parent() -> String {
+    format!("--die-with-parent={}", std::process::id())
+}

@@ -8,6 +8,7 @@ use icefield_lab::cluster::{LocalCluster, TestEnvironment};
 use icefield_pki::{UserToken, joining_config};
 
 use crate::dev_cluster::binary;
+use crate::processes::die_with_parent;
 use crate::server_group::{reserve_addresses, resident_kib};
 use crate::{Common, Failure};
 
@@ -30,7 +31,7 @@ impl SecureCluster {
         let limit = open_files.map(|files| format!("--nofile={files}"));
         let mut command =
             local.environment.command_through(&Vec::from_iter(limit.iter().flat_map(|limit| ["prlimit", limit])));
-        command.args(local.server_arguments("s1", &["--new-cluster"]));
+        command.args(local.server_arguments("s1", &["--new-cluster", &die_with_parent()]));
         local.start_process("s1", &mut command, &Default::default());
         Ok(Self { token: local.log_in().parse()?, address: local.address("s1"), local })
     }
@@ -68,7 +69,7 @@ impl SecureCluster {
         self.local.agent(
             node,
             &["s1"],
-            &["--address", "127.0.0.1", "--listen", &listen, "--no-peers", "--join", &join],
+            &["--address", "127.0.0.1", "--listen", &listen, "--no-peers", "--join", &join, &die_with_parent()],
         );
         Ok(listen)
     }
@@ -82,7 +83,7 @@ impl SecureCluster {
             .arg(seed)
             .arg("--data")
             .arg(self.local.data(&name));
-        self.local.start_process(&name, &mut command, &Default::default());
+        self.local.start_process(&name, command.args(["--", &die_with_parent()]), &Default::default());
     }
 
     /// Starts the server's git endpoint with SSH at `address`. Returns the PIDs of the server and of the endpoint.
@@ -91,7 +92,7 @@ impl SecureCluster {
         command
             .args(["git", "serve", "--server", &self.local.url("s1"), "--ssh", address, "--data"])
             .arg(self.local.data("s1"));
-        [self.local.pid("s1"), self.local.start_process("git", &mut command, &Default::default())]
+        [self.local.pid("s1"), self.local.start_process("git", command.arg(die_with_parent()), &Default::default())]
     }
 
     /// Returns the server's memory in MiB, a second after the last request, when it has freed its buffers.

@@ -8,6 +8,7 @@ use icefield_lab::cluster::{LocalCluster, TestEnvironment};
 use icefield_pki::LocalToken;
 
 use crate::dev_cluster::binary;
+use crate::processes::die_with_parent;
 use crate::{Common, Failure};
 
 pub(crate) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
@@ -59,7 +60,7 @@ impl ServerGroup {
                 std::fs::create_dir_all(local.data(server))?;
                 std::fs::copy(file, local.data(server).join(file.file_name().ok_or("a file without a name")?))?;
             }
-            local.server(server, &[&one, &two, &three, "--plain=token"]);
+            local.server(server, &[&one, &two, &three, "--plain=token", &die_with_parent()]);
         }
         let group = Self { local, client: client_of(&addresses), addresses };
         let began = Instant::now();

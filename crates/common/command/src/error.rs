@@ -129,9 +129,7 @@ impl From<ClientError> for CommandError {
             ClientError::Unreachable { source, .. } => Self::caused_by(error.to_string(), source)
                 .hint("is the cluster running? Start one with `icefield dev`, or select another with --server"),
             ClientError::Serialize(_) => Self::new(error.to_string()),
-            ClientError::InvalidResponse { reason, .. }
-                if reason.starts_with("unknown field") || reason.starts_with("unknown variant") =>
-            {
+            ClientError::InvalidResponse { reason, .. } if icefield_api::suggests_newer_release(reason) => {
                 Self::new(error.to_string())
                     .hint("the cluster is newer than this icefield: upgrade it. A change may have been made anyway")
             }

@@ -93,7 +93,7 @@ pub use observability::usage::{NodeUsage, ReplicaUsage, Usage};
 pub use openapi::openapi;
 pub use operations::OPERATIONS;
 pub use protocol::checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey, TagName, TagPattern};
-pub use protocol::cluster_version::ClusterVersion;
+pub use protocol::cluster_version::{ClusterVersion, suggests_newer_release};
 pub use protocol::error::{ErrorBody, ErrorCode};
 pub use protocol::idempotency::{IdempotencyKey, InvalidIdempotencyKey};
 pub use protocol::line::Line;

@@ -13,7 +13,7 @@ use crate::{Scenario, wait_for};
 /// The changes: a file, a text that it has once, and the replacement, in which `$0` is that text.
 ///
 /// The spec gets a field `motd`. From cluster version 2 on, every node config has one too, even if the spec does not.
-const CHANGES: [(&str, &str, &str); 12] = [
+const CHANGES: [(&str, &str, &str); 13] = [
     ("Cargo.toml", concat!("\nversion = \"", env!("CARGO_PKG_VERSION")), "$0-next"),
     ("crates/model/api/src/protocol/cluster_version.rs", "SUPPORTED: Self = Self(", "$01 + "),
     ("crates/model/spec/src/spec.rs", "pub struct Spec {", NEW_FIELD),
@@ -21,6 +21,7 @@ const CHANGES: [(&str, &str, &str); 12] = [
     ("crates/control/cluster/src/access/namespaces.rs", "let Spec {", "$0 motd: _,"),
     ("crates/control/cluster/src/access/scope.rs", "let Spec {", "$0 motd,"),
     ("crates/control/cluster/src/access/scope.rs", "telemetry: None,", "$0 motd,"),
+    ("crates/control/cluster/src/view/stack.rs", "let Spec {", "$0 motd: _,"),
     (
         "crates/control/cluster/src/view/stack.rs",
         "compare_routes(&mut changes, before, after);",

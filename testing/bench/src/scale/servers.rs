@@ -3,6 +3,7 @@ use std::path::Path;
 use icefield_client::{Client, MetricsOf};
 
 use crate::Failure;
+use crate::processes::die_with_parent;
 use crate::secured::SecureCluster;
 use crate::server_group::SERVERS;
 
@@ -18,7 +19,7 @@ impl SecureGroup {
     /// Starts the servers, and waits until all are voters.
     pub(super) fn start(binary: &Path) -> Result<Self, Failure> {
         let mut cluster = SecureCluster::of(binary, None)?;
-        SERVERS[1..].iter().for_each(|server| cluster.local.add_server(server));
+        SERVERS[1..].iter().for_each(|server| cluster.local.add_server_with(server, &[&die_with_parent()]));
         let client = cluster.client_of(SERVERS.map(|server| cluster.local.url(server)));
         Ok(Self { addresses: SERVERS.map(|server| cluster.local.address(server)).into(), cluster, client })
     }

@@ -110,9 +110,14 @@ impl LocalCluster {
 
     /// Starts another server, and waits until it is a voter.
     pub fn add_server(&mut self, server: &str) {
+        self.add_server_with(server, &[]);
+    }
+
+    /// Like [`Self::add_server`], with further arguments.
+    pub fn add_server_with(&mut self, server: &str, more: &[&str]) {
         let url = self.url("s1");
         let token = self.token(&["auth", "join-token", "create", "--as-server"]);
-        self.server(server, &["--join", &url, "--token", &token]);
+        self.server(server, &[&["--join", &url, "--token", &token], more].concat());
         self.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();
             servers.any(|one| one["name"] == server && one["voter"] == true)

@@ -10,6 +10,28 @@ use super::field_diff::fields;
 /// Returns the objects that differ between two specs, in file order: the cluster, bases, nodes, pools, namespaces, the policy, services,
 /// jobs, log sinks.
 pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange> {
+    // `apply` sends nothing if there are no changes. So a new field of `Spec` must not compile until it is compared below.
+    let Spec {
+        schema: _,
+        cluster: _,
+        lease: _,
+        backup: _,
+        bases: _,
+        nodes: _,
+        pools: _,
+        namespaces: _,
+        policy: _,
+        services: _,
+        jobs: _,
+        log_sinks: _,
+        push: _,
+        telemetry: _,
+        network: _,
+        mesh: _,
+        declared_by: _,
+        stack_objectives: _,
+        ingress: _,
+    } = after;
     let empty = Spec::empty(after.cluster.clone());
     let mut changes = Vec::new();
     match before {

@@ -115,8 +115,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
         return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }
     serde_json::from_slice(body).map_err(|error| {
-        let may_be_newer =
-            ["unknown field", "unknown variant"].iter().any(|start| error.to_string().starts_with(start));
+        let may_be_newer = icefield_api::suggests_newer_release(&error.to_string());
         let hint =
             if may_be_newer { "; if that is from a newer Icefield, run `icefield cluster upgrade` first" } else { "" };
         ApiError::invalid(format!("invalid request body: {error}{hint}"))

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use icefield_agent_core::{Moment, align_down};
 use icefield_api::{
-    AgentUrl, Alive, BackupReport, Capacity, ClockReport, Driver, FullDisk, Heartbeat, HeartbeatReply, Line,
-    LogSinkFailure, NodeProblem, NodeProblemKind, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy,
+    AgentUrl, Alive, BackupReport, Capacity, ClockReport, ClusterVersion, Driver, FullDisk, Heartbeat, HeartbeatReply,
+    Line, LogSinkFailure, NodeProblem, NodeProblemKind, ReplicaReport, SystemReport, TrustRevisions, VolumeCopy,
     VolumeInventory, WatchedNode,
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
@@ -102,6 +102,7 @@ impl Heartbeats {
         let mut number = 1;
         let mut known = false;
         let mut announced = None;
+        let mut supports = ClusterVersion::of_this_machine();
         let mut disk = DiskMonitor::start(self.data.clone());
         let mut clock = ClockReporter::new(self.clock.clone());
         let mut leader_requests = self.servers.leader_requests();
@@ -111,7 +112,12 @@ impl Heartbeats {
             let sent = Instant::now();
             let boot = Uptime::now();
             let time_limit = backoff.timeout();
-            if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(interval) {
+            let supported = std::mem::replace(&mut supports, ClusterVersion::of_this_machine());
+            if report.has_changed().unwrap_or(false)
+                || disk.has_changed()
+                || clock.is_due(interval)
+                || supports != supported
+            {
                 number += 1;
                 known = false;
             }
@@ -298,7 +304,7 @@ impl Heartbeats {
             floating_ips: report.floating_ips.clone(),
             capacity: self.capacity,
             drivers: self.drivers.clone(),
-            info: report.info.clone(),
+            info: icefield_api::NodeInfo { supports: ClusterVersion::of_this_machine(), ..report.info.clone() },
             generation: report.generation,
             replicas: report.replicas.iter().map(since).collect(),
             preparing: report.preparing.clone(),
