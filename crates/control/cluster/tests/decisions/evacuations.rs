@@ -1,5 +1,6 @@
 //! Nodes that peers cannot reach: their replicas are rescheduled before the lease expires.
 
+use icefield_api::RolloutAction;
 use icefield_cluster::view;
 
 use crate::declare::{name, singleton, spec, web};
@@ -55,6 +56,31 @@ fn a_node_that_returns_within_its_lease_keeps_its_processes_also_under_a_new_lea
         assert_eq!((world.state.placed.placement(), world.state.nodes["n1"].hash), (&placement, hash));
         assert!(world.state.unreachable.is_empty() && !world.state.nodes["n1"].lost);
     }
+}
+
+#[test]
+fn a_node_that_returns_restarts_only_what_was_due() {
+    let mut world = World::settled(&web(3, "v1", 3));
+    let process = |world: &World| world.agents["n1"].node.processes.values().next().unwrap().incarnation.clone();
+    let interrupt = |world: &mut World| {
+        cut(world, "n1");
+        world.agents.get_mut("n1").unwrap().connected = true;
+        world.run(5_000);
+        assert!(world.is_settled());
+    };
+    world.rollout_action(RolloutAction::Restart);
+    world.run(10_000);
+    let restarted = process(&world);
+    interrupt(&mut world);
+    assert_eq!(process(&world), restarted);
+
+    // This restart has not reached n1 when its replica leaves.
+    world.agents.get_mut("n1").unwrap().connected = false;
+    world.rollout_action(RolloutAction::Restart);
+    interrupt(&mut world);
+    world.run(10_000);
+    let processes = world.agents.values().flat_map(|agent| agent.node.processes.values());
+    assert!(processes.map(|process| &process.incarnation).all(|own| own.restart > restarted.restart));
 }
 
 #[test]

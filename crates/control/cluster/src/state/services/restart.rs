@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
-use icefield_placement::ReplicaId;
+use icefield_placement::{Assignment, ReplicaId};
 use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -57,18 +57,20 @@ impl State {
         }
     }
 
-    /// Drops the restart of a replica that is placed, because it gets a new process anyway.
-    pub(in crate::state) fn forget_restart(&mut self, replica: &ReplicaId) {
-        // A rollback may return to the revision of a process that still runs; see `restart_seed`.
-        let is_kept = self.store(&replica.service).is_some();
-        if let Some(record) = self.services.get_mut(&replica.service) {
-            if !is_kept {
-                record.restarts.remove(&replica.index);
-            }
-            record.queued_restarts.remove(&replica.index);
-            if record.rollout.restart.is_some() {
-                record.rollout.advanced.insert(replica.index);
-            }
+    /// Counts the restart of a replica that is about to be assigned `to` as done, because it gets a new process anyway.
+    pub(in crate::state) fn forget_restart(&mut self, version: StateVersion, replica: &ReplicaId, to: &Assignment) {
+        // An evacuation may be reverted, and a rollback of a store may return to its revision; see `restart_seed`. Then the old process
+        // must still match, unless it was due for a restart.
+        let is_move =
+            self.placed.get(replica).is_some_and(|before| before.revision == to.revision && before.node != to.node);
+        let is_kept = is_move || self.store(&replica.service).is_some();
+        let Some(record) = self.services.get_mut(&replica.service) else { return };
+        let was_queued = record.queued_restarts.remove(&replica.index);
+        let was_due = record.rollout.restart.is_some() && record.rollout.advanced.insert(replica.index);
+        if is_move && (was_queued || was_due) {
+            record.restarts.insert(replica.index, version);
+        } else if !is_kept {
+            record.restarts.remove(&replica.index);
         }
     }
 
