@@ -1,9 +1,11 @@
 //! Tests the agent's decisions in virtual time.
 
+mod adoption;
 mod checks;
 mod held;
 mod invariants;
 mod once;
+mod safety;
 mod table;
 
 use std::collections::BTreeMap;
@@ -19,6 +21,10 @@ use crate::Moment;
 
 fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
     text.parse().unwrap()
+}
+
+fn web() -> ReplicaId {
+    "web/0".parse().unwrap()
 }
 
 /// Returns a unit whose revision depends on `version`.
