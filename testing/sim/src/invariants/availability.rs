@@ -126,7 +126,8 @@ impl Availability {
     fn taken(&self, before: &State, after: &State, service: &ServiceName) -> Option<ReplicaId> {
         let declared =
             |state: &State| state.spec.as_ref().and_then(|spec| spec.services.get(service)).map(|one| one.replicas);
-        // If the declared number has changed, replicas may be removed for that. With two specs since the last check, it may have changed back.
+        // If the declared number has changed, replicas may be removed for that. Two specs since the last check may have
+        // changed it and changed it back.
         let new_specs = after.history.iter().filter(|entry| entry.version > before.version).count();
         if declared(before) != declared(after) || new_specs > 1 {
             return None;

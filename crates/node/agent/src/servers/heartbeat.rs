@@ -112,11 +112,11 @@ impl Heartbeats {
             let sent = Instant::now();
             let boot = Uptime::now();
             let time_limit = backoff.timeout();
-            let supported = std::mem::replace(&mut supports, ClusterVersion::of_this_machine());
+            let previous = std::mem::replace(&mut supports, ClusterVersion::of_this_machine());
             if report.has_changed().unwrap_or(false)
                 || disk.has_changed()
                 || clock.is_due(interval)
-                || supports != supported
+                || supports != previous
             {
                 number += 1;
                 known = false;

@@ -86,7 +86,7 @@ impl State {
         }
         self.hold(&replica, &to);
         self.note_attempt(&replica, &to);
-        self.forget_restart(version, &replica, &to);
+        self.update_restart(version, &replica, &to);
         let mut decision = Decision { reason, at, endpoint_since: self.endpoint_since(&replica, &to) };
         interner.intern(&mut to, &mut decision);
         self.placed.put(version, replica, to, decision);

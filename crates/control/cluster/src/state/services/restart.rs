@@ -57,10 +57,10 @@ impl State {
         }
     }
 
-    /// Counts the restart of a replica that is about to be assigned `to` as done, because it gets a new process anyway.
-    pub(in crate::state) fn forget_restart(&mut self, version: StateVersion, replica: &ReplicaId, to: &Assignment) {
-        // An evacuation may be reverted, and a rollback of a store may return to its revision; see `restart_seed`. Then the old process
-        // must still match, unless it was due for a restart.
+    /// Updates the restart ID of a replica that is about to be assigned `to`. It gets a new process, so a pending restart counts as done.
+    pub(in crate::state) fn update_restart(&mut self, version: StateVersion, replica: &ReplicaId, to: &Assignment) {
+        // The ID stays if the old process may be wanted again: when an evacuation is reverted, or a store is rolled back (see
+        // `restart_seed`).
         let is_move =
             self.placed.get(replica).is_some_and(|before| before.revision == to.revision && before.node != to.node);
         let is_kept = is_move || self.store(&replica.service).is_some();
@@ -68,6 +68,7 @@ impl State {
         let was_queued = record.queued_restarts.remove(&replica.index);
         let was_due = record.rollout.restart.is_some() && record.rollout.advanced.insert(replica.index);
         if is_move && (was_queued || was_due) {
+            // A reverted evacuation must not bring back the process that was to be restarted.
             record.restarts.insert(replica.index, version);
         } else if !is_kept {
             record.restarts.remove(&replica.index);
