@@ -153,7 +153,7 @@ pub struct PlannedReplica {
     /// The versions in use of the unit's live secrets. A change restarts nothing: its files are rendered again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_versions: SecretVersions,
-    /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
+    /// The number of the last requested restart, or 0 if there was none. A process with another number is replaced.
     // A counter, unlike a flag, needs no acknowledgement, and still works for an agent that has missed generations.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,

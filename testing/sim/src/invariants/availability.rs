@@ -126,10 +126,11 @@ impl Availability {
     fn taken(&self, before: &State, after: &State, service: &ServiceName) -> Option<ReplicaId> {
         let declared =
             |state: &State| state.spec.as_ref().and_then(|spec| spec.services.get(service)).map(|one| one.replicas);
-        // If the declared number has changed, replicas may be removed for that. Two specs since the last check may have
-        // changed it and changed it back.
-        let new_specs = after.history.iter().filter(|entry| entry.version > before.version).count();
-        if declared(before) != declared(after) || new_specs > 1 {
+        // If the declared number has changed, replicas may be removed for that. Two changes of the service since the
+        // last check may have changed it and changed it back.
+        let applied = after.history.iter().filter(|entry| entry.version > before.version);
+        let changes = applied.filter(|entry| entry.changed.contains(service)).count();
+        if declared(before) != declared(after) || changes > 1 {
             return None;
         }
         let is_there = |node: &Name| after.nodes.get(node).is_some_and(|node| !node.lost && !node.draining);
