@@ -42,6 +42,7 @@ pub(crate) struct Agent {
     pub(crate) clock: Option<icefield_api::ClockReport>,
     /// The replicas that it does not start yet, because it unpacks their images.
     pub(crate) preparing: Vec<ReplicaId>,
+    pub(crate) drivers: Vec<&'static str>,
     /// The results of its driver checks.
     pub(crate) info: icefield_api::NodeInfo,
     /// The number of its starts.
@@ -84,6 +85,7 @@ impl Agent {
             killed: Vec::new(),
             clock: None,
             preparing: Vec::new(),
+            drivers: vec!["exec", "container"],
             info: Default::default(),
             started: 0,
             unreadable_config: None,
@@ -223,7 +225,7 @@ impl Agent {
         Heartbeat {
             number: 0,
             api: "https://10.0.0.1:1".parse().ok(),
-            drivers: ["exec", "container"].map(|driver| driver.parse().expect("a name")).into(),
+            drivers: self.drivers.iter().map(|driver| driver.parse().expect("a name")).collect(),
             info: self.info.clone(),
             unreadable_config: self.unreadable_config.clone(),
             preparing: self.preparing.clone(),

@@ -1,30 +1,18 @@
 //! The rotation of a password that a server reads from `secret_versions`, and its clients from a variable.
 
-use std::collections::BTreeMap;
-
 use icefield_api::RolloutAction;
-use icefield_cluster::state::{KeyRecord, SecretStep};
+use icefield_cluster::state::SecretStep;
 use icefield_cluster::{Command, view};
 use icefield_secrets::{KeyId, Sealed};
 use icefield_spec::template::Reference;
-use icefield_spec::{ConfigFile, FileContent, FileMode, Revision, SecretVersion};
+use icefield_spec::{ConfigFile, FileContent, FileMode, Revision};
 
 use crate::declare::{name, service, spec};
 use crate::world::World;
 
-fn set_password(world: &mut World) {
-    let sealed = Sealed { key: KeyId("0".into()), data_key: String::new(), value: String::new() };
-    let step = SecretStep::Set { id: "password".parse().unwrap(), sealed, team: None, by: String::new() };
-    world.propose(Command::Secret { at: world.time(), step });
-}
-
 fn settled() -> World {
     let mut world = World::settled(&spec(2, &[]));
-    let record = KeyRecord { id: KeyId("0".into()), granted: BTreeMap::new(), recovery: Default::default() };
-    let last = SecretVersion::default();
-    let step = SecretStep::Key { before: None, last, record, sealed: BTreeMap::new(), authorities: BTreeMap::new() };
-    world.propose(Command::Secret { at: world.time(), step });
-    set_password(&mut world);
+    world.set_secret("password");
 
     let mut db = service("v1", 1);
     let references = vec![Reference::SecretVersions(name("password"))];
@@ -59,7 +47,7 @@ fn clients_change_over_while_the_server_accepts_both_passwords() {
     let server = world.state.services["db"].target;
     let clients = world.revisions();
 
-    set_password(&mut world);
+    world.set_secret("password");
     world.run(20_000);
     assert_eq!(world.revisions(), clients);
     let message = world.status().services.remove(1).rollout.unwrap().message;

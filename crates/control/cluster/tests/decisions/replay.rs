@@ -8,14 +8,17 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use icefield_api::StateVersion;
-use icefield_cluster::state::Proposal;
+use icefield_api::{RunCause, Stack, StateVersion};
+use icefield_cluster::state::{JobStep, Proposal};
 use icefield_cluster::{Applied, Command, State};
 use icefield_plan::NodeConfig;
-use icefield_spec::Revision;
+use icefield_spec::{Privilege, Revision, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::declare::name;
+use crate::world::World;
 
 const FILE: &str = "raft-logs.json.gz";
 
@@ -38,7 +41,8 @@ fn read(release: &Path) -> Logs {
     serde_json::from_reader(std::io::BufReader::new(GzDecoder::new(File::open(release.join(FILE)).unwrap()))).unwrap()
 }
 
-/// Applies proposals to an empty state. Returns their entries, and the features of accepted commands and of the configs that they gave.
+/// Applies proposals to an empty state. Returns their entries, and the features of accepted commands and of the specs and configs
+/// that they gave.
 fn replay(proposals: impl IntoIterator<Item = (StateVersion, Value)>) -> (Vec<Entry>, BTreeSet<String>) {
     let mut state = State::default();
     let mut features = BTreeSet::new();
@@ -47,6 +51,7 @@ fn replay(proposals: impl IntoIterator<Item = (StateVersion, Value)>) -> (Vec<En
         if matches!(outcome, Applied::Done(_) | Applied::Unchanged(_)) {
             collect_features("", &proposal, &mut features);
         }
+        collect_features("spec", &json!(state.spec), &mut features);
         let mut configs = BTreeMap::new();
         for generation in state.nodes.keys().filter_map(|node| state.node_config(node)) {
             collect_features("config", &json!(generation.config), &mut features);
@@ -66,7 +71,8 @@ fn collect_features(parent: &str, value: &Value, features: &mut BTreeSet<String>
     match value {
         Value::Object(fields) => {
             for (key, value) in fields {
-                let key = if key.contains(|letter: char| letter.is_ascii_digit() || letter == '/') { "*" } else { key };
+                let is_name = key.contains(|letter: char| letter.is_ascii_digit() || letter == '/');
+                let key = if is_name && !["http2", "sha256"].contains(&key.as_str()) { "*" } else { key };
                 features.insert(format!("{parent}.{key}"));
                 collect_features(key, value, features);
             }
@@ -111,6 +117,42 @@ fn known_names<T: DeserializeOwned>(unknown: Value) -> Vec<String> {
     error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
+/// Returns the names of all fields of a spec, at any depth, from the API's schema.
+fn spec_fields() -> BTreeSet<String> {
+    let document: Value = serde_json::from_slice(&fs::read(releases().join("../docs/openapi.json")).unwrap()).unwrap();
+    let (mut fields, mut visited) = (BTreeSet::new(), BTreeSet::new());
+    let mut pending = vec![&document["components"]["schemas"]["Spec"]];
+    while let Some(schema) = pending.pop() {
+        fields.extend(schema["properties"].as_object().into_iter().flat_map(|properties| properties.keys().cloned()));
+        let reference = schema["$ref"].as_str().filter(|reference| visited.insert(*reference));
+        pending.extend(reference.and_then(|reference| document.pointer(&reference[1..])));
+        pending.extend(schema.as_object().into_iter().flat_map(|object| object.values()));
+        pending.extend(schema.as_array().into_iter().flatten());
+    }
+    fields
+}
+
+/// The log of this test supplies the fields that no other test uses. The file has the fleet's spec, and a team's with rejected routes.
+#[test]
+fn a_spec_with_every_field_reaches_the_nodes() {
+    let file = File::open(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/decisions/every_field.json")).unwrap();
+    let [spec, team]: [Spec; 2] = serde_json::from_reader(file).unwrap();
+    assert!(spec.validate().is_empty(), "{:#?}", spec.validate());
+    let mut world = World::new(2);
+    for agent in world.agents.values_mut() {
+        agent.drivers.extend(["microvm-qemu", "nixos"].into_iter().chain(Privilege::ANY_DRIVERS));
+    }
+    world.set_secret("key");
+    let stack = Stack::new("team/main".parse().unwrap());
+    let declare = Command::Declare { at: world.time(), stack, spec: team.into(), expect: None };
+    for applied in [world.apply(&spec), world.propose(declare)] {
+        assert!(matches!(applied, Applied::Done(_)), "{applied:?}");
+    }
+    let step = JobStep::Start { cause: RunCause::Manual, revision: world.state.jobs["migrate"].revision, next: None };
+    world.propose(Command::Job { at: world.time(), job: name("migrate"), step });
+    world.until(10_000, |world| spec.services.keys().all(|service| world.healthy(service.as_str()) > 0));
+}
+
 #[test]
 fn recorded_logs_give_the_same_states_and_configs() {
     let current = releases().join(env!("CARGO_PKG_VERSION"));
@@ -134,6 +176,8 @@ fn recorded_logs_give_the_same_states_and_configs() {
     let fields = known_names::<NodeConfig>(json!({ "?": 0 })).into_iter().map(|name| format!("config.{name}"));
     // A restore from a backup sets this one, and is no command.
     features.insert("config.recovering".into());
-    let missing: Vec<String> = commands.chain(fields).filter(|feature| !features.contains(feature)).collect();
+    let mut missing: Vec<String> = commands.chain(fields).filter(|feature| !features.contains(feature)).collect();
+    let used = features.iter().filter_map(|feature| Some(feature.rsplit_once('.')?.1.to_owned())).collect();
+    missing.extend(&spec_fields() - &used);
     assert!(missing.is_empty(), "no recorded log has {missing:?}; record the logs again, with a test that uses them");
 }

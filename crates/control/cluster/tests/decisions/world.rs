@@ -6,11 +6,12 @@ use std::sync::Arc;
 use icefield_api::{ReplicaState, RolloutAction, RolloutPhase, RolloutState, ServiceStatus, StateVersion, Status};
 use icefield_cluster::observe::{Observations, is_removed, registration};
 use icefield_cluster::reconcile::{Config, Reconciler, grant_singleton_lease, reconcile};
-use icefield_cluster::state::RolloutStep;
+use icefield_cluster::state::{KeyRecord, RolloutStep, SecretStep};
 use icefield_cluster::view::{Group, Overview, endpoints, status};
 use icefield_cluster::{Applied, Command, State};
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_plan::GenerationNumber;
+use icefield_secrets::{KeyId, Sealed};
 use icefield_spec::{Millis, Name, ReplicaIndex, Revision, Service, ServiceName, Spec, Timestamp};
 
 use crate::agent::{Agent, Said};
@@ -98,6 +99,18 @@ impl World {
 
     pub(crate) fn apply(&mut self, spec: &Spec) -> Applied {
         self.propose(Command::Apply { at: self.time(), spec: Box::new(spec.clone()), expect: None })
+    }
+
+    /// Sets a secret, after creating the cluster key if there is none.
+    pub(crate) fn set_secret(&mut self, id: &str) {
+        let key = KeyId("0".into());
+        let record = KeyRecord { id: key.clone(), granted: BTreeMap::new(), recovery: Default::default() };
+        let (last, sealed, authorities) = Default::default();
+        let create_key = SecretStep::Key { before: None, last, record, sealed, authorities };
+        let sealed = Sealed { key, data_key: String::new(), value: String::new() };
+        for step in [create_key, SecretStep::Set { id: id.parse().unwrap(), sealed, team: None, by: String::new() }] {
+            self.propose(Command::Secret { at: self.time(), step });
+        }
     }
 
     pub(crate) fn propose(&mut self, command: Command) -> Applied {
