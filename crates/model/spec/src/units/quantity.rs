@@ -317,7 +317,7 @@ macro_rules! quantity_serde {
         impl<'de> Deserialize<'de> for $type {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 struct Read;
-                impl Visitor<'_> for Read {
+                impl<'de> Visitor<'de> for Read {
                     type Value = $type;
 
                     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -338,6 +338,15 @@ macro_rules! quantity_serde {
 
                     fn visit_f64<E: de::Error>(self, number: f64) -> Result<$type, E> {
                         $type::from_number(number).map_err(E::custom)
+                    }
+
+                    // With `arbitrary_precision`, which Starlark turns on, serde_json passes a fraction as a map.
+                    fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<$type, A::Error> {
+                        let number = serde_json::Number::deserialize(de::value::MapAccessDeserializer::new(map));
+                        match number.ok().and_then(|number| number.as_f64()) {
+                            Some(number) => self.visit_f64(number),
+                            None => Err(de::Error::invalid_type(de::Unexpected::Map, &self)),
+                        }
                     }
                 }
                 deserializer.deserialize_any(Read)

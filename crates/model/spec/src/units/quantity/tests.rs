@@ -42,3 +42,10 @@ proptest! {
         let _ = text.parse::<Millis>();
     }
 }
+
+#[test]
+fn json_may_have_a_fraction_of_a_core() {
+    assert_eq!(serde_json::from_str::<Cpu>("0.5").unwrap(), Cpu::from_millis(500));
+    let error = serde_json::from_str::<Cpu>("{}").unwrap_err().to_string();
+    assert!(error.contains("expected an amount of CPU"), "{error}");
+}
