@@ -1,195 +1,92 @@
-use std::collections::BTreeMap;
+//! Simulated agents. They speak to the servers and decide as real agents do, but their processes are only values.
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::{Alive, Capacity, Heartbeat, ReplicaReport, ReplicaState};
+use icefield_api::{Alive, Capacity, Heartbeat};
 use icefield_client::Client;
-use icefield_placement::ReplicaId;
-use icefield_plan::{GenerationNumber, NodeConfig};
-use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use icefield_node_model::{Durations, Node};
+use icefield_plan::GenerationNumber;
+use icefield_spec::{Bytes, Cpu, Millis, Name, Timestamp};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 /// The time from the start of a simulated replica until it is healthy.
-pub(super) const WARM_UP: Duration = Duration::from_millis(200);
+pub(super) const WARM_UP: Millis = Millis::new(200);
+/// The time between two passes of an agent, and before it repeats a failed request.
+const TICK: Duration = Duration::from_millis(25);
+const STARTED: Timestamp = Timestamp::from_millis(1);
 
-/// Simulated agents. They speak to the servers as real agents do, but run no processes: their replicas start and stop
-/// on a fixed schedule.
-pub(super) struct Agents {
-    _tasks: JoinSet<()>,
-}
-
-/// One simulated agent.
-struct RolloutAgent {
-    node: Name,
-    client: Client,
-    machine: Mutex<SimulatedNode>,
-    news: Notify,
-}
-
-#[derive(Default)]
-struct SimulatedNode {
-    generation: GenerationNumber,
-    plan: Option<NodeConfig>,
-    processes: BTreeMap<ReplicaId, SimulatedProcess>,
-}
-
-struct SimulatedProcess {
-    revision: Revision,
-    state: ReplicaState,
-    since: Instant,
-    /// The time at which it exits, if it was removed from the node config.
-    leaves: Option<Instant>,
-}
-
-impl Agents {
-    /// Starts an agent for each of `nodes`.
-    pub(super) fn start(client: &Client, nodes: impl IntoIterator<Item = Name>) -> Self {
-        let mut tasks = JoinSet::new();
-        for node in nodes {
-            let agent =
-                Arc::new(RolloutAgent { node, client: client.clone(), machine: Mutex::default(), news: Notify::new() });
-            tasks.spawn(Arc::clone(&agent).follow());
-            tasks.spawn(agent.report());
-        }
-        Self { _tasks: tasks }
+/// Starts an agent for each of `names`. They run until the result is dropped.
+pub(super) fn start(client: &Client, names: impl IntoIterator<Item = Name>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    for name in names {
+        let node = Node::new(Durations { warm_up: WARM_UP.get(), job: 0 });
+        let agent = Arc::new(Agent { name, client: client.clone(), node: Mutex::new((GenerationNumber::NONE, node)) });
+        tasks.spawn(Arc::clone(&agent).follow());
+        tasks.spawn(agent.report());
     }
+    tasks
 }
 
-impl RolloutAgent {
-    /// The backoff after a request that failed or returned no node config.
-    const PAUSE: Duration = Duration::from_millis(50);
+struct Agent {
+    name: Name,
+    client: Client,
+    node: Mutex<(GenerationNumber, Node)>,
+}
 
+impl Agent {
     /// Applies each new node config.
     async fn follow(self: Arc<Self>) {
         loop {
-            let own = self.machine().generation;
-            let generation = self.client.node_config(&self.node, Some(own), Duration::from_secs(30)).await;
-            let Ok(Some(generation)) = generation else {
-                sleep(Self::PAUSE).await;
-                continue;
-            };
-            let mut machine = self.machine();
-            machine.generation = generation.number;
-            machine.plan = Some(generation.config);
-            drop(machine);
-            self.news.notify_one();
+            let applied = self.node.lock().0;
+            match self.client.node_config(&self.name, Some(applied), Duration::from_secs(30)).await {
+                Ok(Some(generation)) => {
+                    let (applied, node) = &mut *self.node.lock();
+                    *applied = generation.number;
+                    node.set_config(generation.config);
+                }
+                _ => sleep(TICK).await,
+            }
         }
     }
 
     /// Reports the state of its replicas regularly, and at once when it changes.
     async fn report(self: Arc<Self>) {
-        let mut every = Duration::from_millis(250);
-        let mut number = 0;
-        let mut reported = None;
+        let began = Instant::now();
+        let (mut due, mut number, mut reported) = (began, 0, None);
         loop {
+            sleep(TICK).await;
             let sent = Instant::now();
-            let (content, next) = self.machine().pass(sent);
-            let reply = if reported.as_ref() == Some(&content) {
-                self.client.alive(&self.node, &Alive::new(Timestamp::from_millis(1), number)).await
-            } else {
+            let heartbeat = self.pass((sent - began).into());
+            let states =
+                heartbeat.replicas.iter().map(|report| (report.replica.clone(), report.revision, report.state));
+            let content = Some((heartbeat.generation, states.collect::<Vec<_>>()));
+            let reply = if content != reported {
                 number += 1;
-                self.client.heartbeat(&self.node, &self.heartbeat(number)).await
+                self.client.heartbeat(&self.name, &Heartbeat { number, ..heartbeat }).await
+            } else if sent >= due {
+                self.client.alive(&self.name, &Alive::new(STARTED, number)).await
+            } else {
+                continue;
             };
-            match reply {
-                Ok(reply) => {
-                    reported = (!reply.unknown).then_some(content);
-                    every = reply.interval.duration();
-                }
-                Err(_) => reported = None,
-            }
-            let until = next.map_or(sent + every, |next| next.min(sent + every));
-            // A replica's state changes with a new node config, or as time passes.
-            let _ = timeout_at(until, self.news.notified()).await;
+            due = reply.as_ref().map_or(sent, |reply| sent + reply.interval.duration());
+            reported = content.filter(|_| reply.is_ok_and(|reply| !reply.unknown));
         }
     }
 
-    fn heartbeat(&self, number: u64) -> Heartbeat {
-        let machine = self.machine();
+    /// Brings the replicas to their state at `now`, and returns the report about them.
+    fn pass(&self, now: Millis) -> Heartbeat {
+        let (generation, node) = &mut *self.node.lock();
+        node.reconcile(|_, _, _| None, now.get());
         let capacity = Capacity { cpu: Cpu::from_millis(8_000), memory: Bytes::new(16 << 30), ports: None };
         Heartbeat {
-            number,
             api: "http://127.0.0.1:1".parse().ok(),
             drivers: vec!["exec".parse().expect("a name")],
-            generation: machine.generation,
-            replicas: machine.processes.iter().map(|(replica, process)| process.report(replica)).collect(),
-            ..Heartbeat::new(Timestamp::from_millis(1), "127.0.0.1".parse().expect("an address"), capacity)
-        }
-    }
-
-    fn machine(&self) -> MutexGuard<'_, SimulatedNode> {
-        self.machine.lock()
-    }
-}
-
-/// The part of a report that does not change by itself as time passes: the generation and the replicas' states.
-type ReportContent = (GenerationNumber, Vec<(ReplicaId, Revision, ReplicaState)>);
-
-impl SimulatedNode {
-    /// Brings the replicas to their state at `now`. Returns the content of the next report, and the time of the next
-    /// change.
-    fn pass(&mut self, now: Instant) -> (ReportContent, Option<Instant>) {
-        let Self { plan, processes, .. } = self;
-        let Some(plan) = plan else { return ((GenerationNumber::NONE, Vec::new()), None) };
-        processes.retain(|replica, process| {
-            let stays = plan.replicas.get(replica).is_some_and(|planned| planned.revision == process.revision);
-            process.leaves = match (stays, process.state) {
-                (true, _) => None,
-                (false, ReplicaState::Healthy) => Some(process.leaves.unwrap_or(now + super::DRAIN)),
-                (false, _) => Some(now),
-            };
-            process.leaves.is_none_or(|leaves| leaves > now)
-        });
-        for (replica, planned) in &plan.replicas {
-            let starts = || SimulatedProcess {
-                revision: planned.revision,
-                state: ReplicaState::Starting,
-                since: now,
-                leaves: None,
-            };
-            let process = processes.entry(replica.clone()).or_insert_with(starts);
-            if process.state == ReplicaState::Starting && process.since + WARM_UP <= now {
-                process.state = ReplicaState::Healthy;
-                process.since += WARM_UP;
-            }
-        }
-        let next = processes.values().filter_map(|process| match process.state {
-            ReplicaState::Starting => Some(process.since + WARM_UP),
-            _ => process.leaves,
-        });
-        let next = next.min();
-        let content = processes.iter().map(|(replica, process)| (replica.clone(), process.revision, process.shown()));
-        ((self.generation, content.collect()), next)
-    }
-}
-
-impl SimulatedProcess {
-    fn shown(&self) -> ReplicaState {
-        if self.leaves.is_some() { ReplicaState::Stopping } else { self.state }
-    }
-
-    fn report(&self, replica: &ReplicaId) -> ReplicaReport {
-        let since = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        ReplicaReport {
-            replica: replica.clone(),
-            revision: self.revision,
-            restart: 0,
-            state: self.shown(),
-            pid: Some(1),
-            since: Millis::new(since),
-            restarts: 0,
-            message: None,
-            oom_kills: 0,
-            crash_loop: false,
-            active: None,
-            oversized_volume: None,
-            needs_reload: false,
-            secret_versions: None,
-            unit_failures: None,
-            load_error: None,
-            exit: None,
+            generation: *generation,
+            replicas: node.reports(now.get()),
+            ..Heartbeat::new(STARTED, "127.0.0.1".parse().expect("an address"), capacity)
         }
     }
 }

@@ -8,7 +8,7 @@ use icefield_spec::{
 use serde::Serialize;
 
 use super::DRAIN;
-use super::agents::{Agents, WARM_UP};
+use super::agents::{self, WARM_UP};
 use crate::machine::Machine as ThisMachine;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
@@ -43,11 +43,11 @@ pub(crate) async fn measure(common: &Common, replicas: u32, nodes: u32) -> Resul
     let at_once = (replicas / 10).max(1);
     let first = declare("v1", replicas, nodes, at_once)?;
     let names = first.fleet().map(|node| node.name).collect::<Vec<_>>();
-    let _agents = Agents::start(&group.client, names);
+    let _agents = agents::start(&group.client, names);
     done(&group.client, first).await?;
     let entry = done(&group.client, declare("v2", replicas, nodes, at_once)?).await?;
     let took = (entry.ended.unwrap_or(entry.started) - entry.started).duration().as_secs_f64();
-    let declared = f64::from(replicas.div_ceil(at_once)) * (DRAIN + WARM_UP + HEALTHY_FOR).as_secs_f64();
+    let declared = f64::from(replicas.div_ceil(at_once)) * (DRAIN + WARM_UP.duration() + HEALTHY_FOR).as_secs_f64();
     let above_percent = (took / declared - 1.0) * 100.0;
     Ok(Rollout {
         name: "rollout",
