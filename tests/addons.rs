@@ -99,7 +99,7 @@ fn an_addon_gets_its_arguments_the_servers_and_the_binary() {
     assert_eq!(installation.run("hello --help").stdout, "|--help\n");
     assert_eq!(installation.run("help hello world").stdout, "|world --help\n");
     installation.add("path/icefield-callback", r#""$ICEFIELD" --version"#);
-    assert_eq!(installation.run("callback").stdout, format!("icefield {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(installation.run("callback").stdout, installation.run("--version").stdout);
 }
 
 #[test]

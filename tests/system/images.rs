@@ -113,7 +113,8 @@ fn the_packages_install_the_program() {
         .env("HOME", environment.path(""));
     let output = shell.args(["-ec", script]).current_dir(environment.path("out")).output().unwrap();
     let version = env!("CARGO_PKG_VERSION");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("icefield {version}\n").repeat(3), "{output:?}");
+    let line = format!("icefield {version} (cluster version {})\n", icefield_api::ClusterVersion::SUPPORTED);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), line.repeat(3), "{output:?}");
     assert!(output.status.success(), "{output:?}");
     let bill: Value = serde_json::from_slice(
         &fs::read(environment.path(&format!("out/icefield-{version}-{ARCH}-linux.cdx.json"))).unwrap(),

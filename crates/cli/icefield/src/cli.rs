@@ -1,7 +1,9 @@
 use std::ffi::OsString;
+use std::sync::LazyLock;
 
 use clap::error::ContextKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 
 use crate::args::ClusterArgs;
@@ -13,9 +15,13 @@ use crate::{addon, commands};
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
                           4 rollout still in progress (`apply`, `dev --detach`), 130 Ctrl-C";
 
+/// The output of `--version`. An install or upgrade reads the cluster version from it, on the machine.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (cluster version {})", env!("CARGO_PKG_VERSION"), ClusterVersion::SUPPORTED));
+
 /// Runs a fleet of Linux machines from one file. Try: icefield dev examples/hello
 #[derive(Debug, Parser)]
-#[command(name = "icefield", version, max_term_width = 110)]
+#[command(name = "icefield", version = VERSION.as_str(), max_term_width = 110)]
 #[command(after_help = EXIT_CODES)]
 #[cfg_attr(not(feature = "linux"), command(about = "The client of Icefield clusters. Try: icefield login URL"))]
 #[command(subcommands = addon::placeholders())]

@@ -78,7 +78,8 @@ pub(super) enum DecodeError {
     MissingHash,
     #[error("the snapshot's content does not match its hash")]
     HashMismatch,
-    #[error("invalid state: {0}")]
+    // Its hash was right, so it is not damaged.
+    #[error("it may be from a newer release of Icefield: {0}")]
     InvalidState(serde_json::Error),
 }
 

@@ -115,7 +115,8 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
     wait_for("the refusal", || plan().filter(|error| error.contains(&format!("server/{name}"))).ok_or(String::new()));
     server.shell().run("systemctl stop icefield-upgrade.timer");
     wait_for("the end of the refusal", || plan().map_or(Ok(()), Err));
-    assert!(use_feature().unwrap().contains("applied spec"));
+    let applied = use_feature().unwrap();
+    assert!(applied.contains("no longer be rolled back") && applied.contains("applied spec"), "{applied}");
     fleet.home.shell().run("systemctl start icefield-agent");
     fleet.wait_for_status("its condition", |status| status.check_condition("config-rejected", "motd"));
     upgrade("").unwrap();
@@ -123,7 +124,10 @@ pub(super) fn upgrade(scenario: &mut Scenario, next: &Path) -> Expected {
 
     // Now there is no way back, and the attempt does no harm.
     assert!(operator.try_run("./previous cluster upgrade --yes").unwrap_err().contains("too late to roll back"));
-    upgrade("--to ./previous").unwrap_err();
+    assert!(upgrade("--to ./previous").unwrap_err().contains("too late to roll back"));
+    let address = scenario.fleet.addresses()[0];
+    let install = operator.try_run(&format!("./previous install --on ssh://root@{address} --as-server --git --yes"));
+    assert!(install.unwrap_err().contains("use the newer release"));
     check_running(&scenario.fleet, PROGRAM);
     Disruption::None.with_event("leader", "server ")
 }

@@ -16,7 +16,7 @@ const ROLLBACK_WINDOW: Millis = Millis::new(24 * 3_600_000);
 /// Some machines do not support the cluster version that a change needs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this change needs a newer Icefield than {} may run; upgrade with `icefield cluster upgrade`, or check that {} reachable",
+    "this change needs a newer Icefield than {} may run; start or finish the upgrade with `icefield cluster upgrade`, or check that {} reachable",
     crate::count::listed(.0),
     if .0.len() == 1 { "it is" } else { "they are" }
 )]

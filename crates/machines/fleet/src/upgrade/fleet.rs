@@ -111,7 +111,7 @@ impl Fleet {
                 "server {} is unreachable, so restarting another one would risk quorum",
                 silent.name
             ))
-            .hint("start the server, or remove it with `icefield cluster member remove`"));
+            .hint("start the server, repair it with `icefield install`, or remove it with `icefield cluster member remove`"));
         }
         let is_known = |name: &&Name| {
             servers.iter().any(|server| server.name == name.as_str()) || nodes.iter().any(|node| node.name == **name)

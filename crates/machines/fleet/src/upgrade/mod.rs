@@ -42,13 +42,14 @@ pub fn run(
     options: &UpgradeOptions,
     reporter: &dyn Reporter,
 ) -> Result<(), CommandError> {
+    let cluster = runtime.block_on(client.members())?.cluster_version;
     let trial = Upgrader::new(client, runtime, program, options, reporter);
     let mut done: Vec<&Candidate> = Vec::new();
     for wave in waves(outdated, options.parallel.into()) {
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
         reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting"));
         let mut failures = Vec::new();
-        for (machine, result) in wave.iter().zip(trial.upgrade(wave)) {
+        for (machine, result) in wave.iter().zip(trial.upgrade(wave, cluster)) {
             match result {
                 Ok(()) => done.push(machine),
                 Err(reason) => failures.push(format!("{}: {reason}", machine.name)),

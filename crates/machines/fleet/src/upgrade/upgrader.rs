@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
+use icefield_api::{ClusterVersion, NodeState, ReplicaState, ReplicaStatus, Servers, Status};
 use icefield_client::Client;
 use icefield_command::client::NO_WAIT;
 use icefield_command::{MessageKind, Reporter};
@@ -106,12 +106,12 @@ impl<'a> Upgrader<'a> {
     }
 
     /// Upgrades machines concurrently, and rolls back each one that fails.
-    pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<UpgradeResult> {
+    pub(super) fn upgrade(&self, machines: &[Candidate], cluster: ClusterVersion) -> Vec<UpgradeResult> {
         let limit =
             self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
             let replacement = &machine.replacement;
-            replacement.stage(self.program).map_err(UpgradeFailure::Shell)?;
+            replacement.stage(self.program, cluster).map_err(UpgradeFailure::Shell)?;
             let confirm = |()| replacement.confirm().map_err(UpgradeFailure::Shell);
             match self.restart(machine, true, || replacement.switch(limit)).and_then(confirm) {
                 Ok(()) => Ok(()),

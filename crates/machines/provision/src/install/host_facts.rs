@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use icefield_api::ClusterVersion;
 use icefield_pki::{Bundle, Chain, TokenId};
 use icefield_spec::Timestamp;
 use ring::digest::{Context, SHA256, digest};
@@ -62,13 +63,24 @@ impl Program {
         Ok(Self { path: path.to_owned(), sha256: hash().context(format_args!("read {}", path.display()))? })
     }
 
-    /// Copies the binary to [`PROGRAM`] with the suffix `.new`, verifies its checksum, and checks that it runs.
-    pub(super) fn stage(&self, shell: &Shell) -> io::Result<()> {
+    /// Copies the binary to [`PROGRAM`] with the suffix `.new`, verifies its checksum, and checks that it runs and supports the
+    /// `cluster` version. If that is unknown, it may be as new as the installed binary allows.
+    pub(super) fn stage(&self, shell: &Shell, cluster: Option<ClusterVersion>) -> io::Result<()> {
+        let (needed, refusal) = match cluster {
+            Some(version) => (version.to_string(), "the cluster is at version $needed; it is too late to roll back"),
+            None => (
+                format!("$(supported {PROGRAM})"),
+                "the installed one supports $needed; use the newer release, or roll back with \\`icefield cluster upgrade\\`",
+            ),
+        };
         let script = format!(
             r#"mkdir -p "$(dirname {PROGRAM})"; rm -f {PROGRAM}.new; cat > {PROGRAM}.new; chmod 755 {PROGRAM}.new; sync {PROGRAM}.new
             fail() {{ rm -f {PROGRAM}.new; echo "$1" >&2; exit 1; }}
             echo '{}  {PROGRAM}.new' | sha256sum -c --status || fail 'checksum mismatch after copying the binary'
-            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the binary does not run there; ./dist builds a static one'"#,
+            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the binary does not run there; ./dist builds a static one'
+            supported() {{ timeout 60 "$1" --version 2>/dev/null | sed -n 's/.*(cluster version \([0-9]*\))$/\1/p' | grep . || echo 1; }}
+            has=$(supported {PROGRAM}.new) needed={needed}
+            [ "$has" -ge "$needed" ] || fail "the binary supports only cluster version $has, but {refusal}""#,
             self.sha256
         );
         shell.send(&script, &self.path).map(drop)

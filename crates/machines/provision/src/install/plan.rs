@@ -133,7 +133,7 @@ impl Installation {
                 self.disable(Unit::GIT),
                 self.disable(Unit::SERVER)
             )),
-            Step::CopyBinary => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
+            Step::CopyBinary => self.program.stage(shell, None).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
             Step::CreateUser => shell.run(&format!(
                 "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
                 install -d -m 711 /var/lib/icefield"

@@ -1,11 +1,13 @@
 use std::io;
 use std::time::Duration;
 
+use icefield_api::ClusterVersion;
+
 use super::shell::quoted;
 use super::{PROGRAM, Program, Shell};
 
 /// The name of the timer that rolls back an unconfirmed upgrade.
-pub(super) const ROLLBACK_TIMER: &str = icefield_api::ClusterVersion::ROLLBACK_TIMER;
+pub(super) const ROLLBACK_TIMER: &str = ClusterVersion::ROLLBACK_TIMER;
 
 /// An in-place upgrade of the binary on one machine.
 ///
@@ -23,9 +25,9 @@ impl BinaryUpgrade {
     /// Stages the new binary next to the old one, and saves the old one for rollback.
     ///
     /// # Errors
-    /// The copy fails, or the binary does not run on the machine. The installation is unchanged.
-    pub fn stage(&self, program: &Program) -> io::Result<()> {
-        program.stage(&self.shell)?;
+    /// The copy fails, or the binary does not run on the machine or is too old for the `cluster` version. The installation is unchanged.
+    pub fn stage(&self, program: &Program, cluster: ClusterVersion) -> io::Result<()> {
+        program.stage(&self.shell, Some(cluster))?;
         // While the timer of an interrupted upgrade runs, the last good binary is the previous one already.
         self.shell
             .run(&format!(

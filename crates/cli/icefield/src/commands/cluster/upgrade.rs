@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
-use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_fleet::upgrade;
@@ -58,14 +57,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
     let runtime = connect::runtime()?;
     let program = program_or_own(arguments.to.as_deref(), "--to")?;
-    // Another binary may not even run here. If it is too old, the first server fails, and is rolled back.
-    let (current, supported) = (runtime.block_on(client.members())?.cluster_version, ClusterVersion::SUPPORTED);
-    if arguments.to.is_none() && current > supported {
-        return Err(CommandError::new(format!(
-            "the cluster is at version {current}, but this icefield supports only version {supported}"
-        ))
-        .hint("it is too late to roll back; nothing was changed"));
-    }
     let UpgradeArgs { parallel, healthy_for, deadline, .. } = *arguments;
     let options = UpgradeOptions {
         only: arguments.only.clone(),
@@ -108,5 +99,5 @@ fn version(program: &Program) -> String {
     let output = std::path::absolute(&program.path)
         .and_then(|path| Run::new(Command::new(path).arg("--version"), SHORT).output());
     let text = output.ok().and_then(|output| Some(String::from_utf8(output.stdout).ok()?.lines().next()?.to_owned()));
-    format!("{} ({})", text.unwrap_or_else(|| program.path.display().to_string()), &program.sha256[..10])
+    format!("{}, SHA-256 {}", text.unwrap_or_else(|| program.path.display().to_string()), &program.sha256[..10])
 }

@@ -132,6 +132,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             "this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh",
         )
     })?;
+    if survey.is_upgrading {
+        return Err(CommandError::new(format!("{place} has an unfinished upgrade, and will soon roll it back"))
+            .hint("finish it with `icefield cluster upgrade`, or wait three minutes"));
+    }
     let mut installation = arguments.installation(cluster, &survey, place)?;
     let missing = installation.missing_packages(&survey);
     if arguments.installs_packages(&installation, &survey, place)? {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use icefield_api::{ApplyRequest, ErrorCode, PlanReport};
+use icefield_api::{ApplyRequest, ChangeAction, ChangedObject, ErrorCode, PlanReport, PlannedChange};
 use icefield_cluster::access::check_admission;
 use icefield_cluster::state::{Author, Rejection, required_version};
 use icefield_cluster::{State, view};
@@ -42,7 +42,8 @@ pub(super) async fn admit(
     if stack.is_none() && !was_applied {
         state.check_fleet_change(&spec, &sender.author).map_err(Rejection::from)?;
     }
-    app.check_upgrade(required_version(&spec)).await?;
+    let version = required_version(&spec);
+    let raises_version = app.check_upgrade(version).await?;
     check_telemetry(state, &request.spec)?;
     state.check_cluster(&spec).map_err(Rejection::from)?;
     let declared_replicas = spec.services.values().map(|service| service.replicas).collect();
@@ -57,6 +58,11 @@ pub(super) async fn admit(
     let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
     if stack.is_some() || !spec.declared_by.is_empty() {
         view::restrict_report(&mut report, state, &spec, stack);
+    }
+    if raises_version {
+        let reason = format!("rises to {version} for a new feature; the upgrade can then no longer be rolled back");
+        let (kind, action) = (ChangedObject::Cluster, ChangeAction::Update);
+        report.changes.insert(0, PlannedChange { kind, name: "version".into(), action, reason, fields: Vec::new() });
     }
     Ok(AdmittedSpec { spec, report, declared_replicas })
 }
