@@ -23,20 +23,21 @@ pub(super) fn start(client: &Client, names: impl IntoIterator<Item = Name>) -> J
     let mut tasks = JoinSet::new();
     for name in names {
         let node = Node::new(Durations { warm_up: WARM_UP.get(), job: 0 });
-        let agent = Arc::new(Agent { name, client: client.clone(), node: Mutex::new((GenerationNumber::NONE, node)) });
+        let agent =
+            Arc::new(RolloutAgent { name, client: client.clone(), node: Mutex::new((GenerationNumber::NONE, node)) });
         tasks.spawn(Arc::clone(&agent).follow());
         tasks.spawn(agent.report());
     }
     tasks
 }
 
-struct Agent {
+struct RolloutAgent {
     name: Name,
     client: Client,
     node: Mutex<(GenerationNumber, Node)>,
 }
 
-impl Agent {
+impl RolloutAgent {
     /// Applies each new node config.
     async fn follow(self: Arc<Self>) {
         loop {
