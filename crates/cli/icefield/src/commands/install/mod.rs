@@ -132,10 +132,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             "this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh",
         )
     })?;
-    if survey.is_upgrading {
-        return Err(CommandError::new(format!("{place} has an unfinished upgrade, and will soon roll it back"))
-            .hint("finish it with `icefield cluster upgrade`, or wait three minutes"));
-    }
     let mut installation = arguments.installation(cluster, &survey, place)?;
     let missing = installation.missing_packages(&survey);
     if arguments.installs_packages(&installation, &survey, place)? {
@@ -326,6 +322,10 @@ impl InstallArgs {
     ) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} does not run systemd")));
+        }
+        if survey.is_upgrading {
+            return Err(CommandError::new(format!("{place} has an unfinished upgrade, and will soon roll it back"))
+                .hint("finish it with `icefield cluster upgrade`, or wait three minutes"));
         }
         let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
         if known.iter().any(|name| name.is_empty()) {
