@@ -174,6 +174,11 @@ mod platforms {
     }
 
     #[test]
+    fn a_node_is_not_rebooted_on_an_outdated_report() {
+        assert_invariants_hold(8_997_511_485_672..8_997_511_485_673);
+    }
+
+    #[test]
     fn ten_seeds_replay_identically() {
         assert_deterministic(0..10);
     }

@@ -121,8 +121,7 @@ impl BaseView<'_> {
             SwitchProgress::Draining { .. } => {}
             SwitchProgress::MayReboot { .. } | SwitchProgress::Ready { .. } => return None,
         }
-        // An operator may have uncordoned the node since.
-        let is_draining = self.state.nodes.get(member.node).is_some_and(|record| record.draining);
+        let (record, observed) = (self.state.nodes.get(member.node)?, self.seen.node(member.node.as_str())?);
         // The only node of a cluster cannot be drained. On others, the drain also stops the replicas with volumes, within their budget.
         let must_stay = |replica: &ReplicaId| {
             self.state
@@ -130,9 +129,11 @@ impl BaseView<'_> {
                 .as_deref()
                 .is_some_and(|spec| spec.node_count() == 1 && spec.services.contains_key(&replica.service))
         };
-        let is_empty = is_draining
+        // An operator may have uncordoned the node since. And after a report about an older generation, it may have started a replica.
+        let is_empty = record.draining
+            && observed.generation == record.generation
             && self.state.placed.on_node(member.node.as_str()).all(|(replica, _)| must_stay(replica))
-            && self.seen.node(member.node.as_str()).is_some_and(|observed| observed.replicas.keys().all(must_stay));
+            && observed.replicas.keys().all(must_stay);
         is_empty.then(|| BaseStep::AllowReboot { node: node() })
     }
 
