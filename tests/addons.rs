@@ -99,7 +99,8 @@ fn an_addon_gets_its_arguments_the_servers_and_the_binary() {
     assert_eq!(installation.run("hello --help").stdout, "|--help\n");
     assert_eq!(installation.run("help hello world").stdout, "|world --help\n");
     installation.add("path/icefield-callback", r#""$ICEFIELD" --version"#);
-    assert_eq!(installation.run("callback").stdout, installation.run("--version").stdout);
+    let (version, supported) = (env!("CARGO_PKG_VERSION"), icefield_api::ClusterVersion::SUPPORTED);
+    assert_eq!(installation.run("callback").stdout, format!("icefield {version} (cluster version {supported})\n"));
 }
 
 #[test]
