@@ -64,7 +64,7 @@ impl Program {
     }
 
     /// Copies the binary to [`PROGRAM`] with the suffix `.new`, verifies its checksum, and checks that it runs and supports the
-    /// `cluster` version. If that is unknown, it may be as new as the installed binary allows.
+    /// `cluster` version. Without one, it must support the same version as the installed binary, or a newer one.
     pub(super) fn stage(&self, shell: &Shell, cluster: Option<ClusterVersion>) -> io::Result<()> {
         let (needed, refusal) = match cluster {
             Some(version) => (version.to_string(), "the cluster is at version $needed; it is too late to roll back"),
