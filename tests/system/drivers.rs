@@ -4,6 +4,7 @@ use icefield_lab::{TestImage, require};
 
 use crate::common::BUSYBOX_PACKAGE;
 use crate::common::conformance::{COMMAND, Node, Subject, conform};
+use crate::common::secure::{LocalCluster, wait_for};
 
 fn conform_with(mut node: Node, run: &str) {
     node.join(&[]);
@@ -41,30 +42,42 @@ fn a_closure_conforms() {
     conform_with(node, &format!("nix(nix_file(\"busybox.nix\"), {COMMAND})"));
 }
 
+/// Starts the node `n1` with a Podman that hangs in its first check. Returns the PID of that Podman too.
+fn node_with_hanging_check() -> (LocalCluster, u32) {
+    const PODMAN: &str = r#"#!/bin/sh
+        case "$*" in *driver.check*) [ -e "$0.hung" ] || { echo $$ > "$0.hung"; exec sleep 600; } ;; esac
+        PATH=${PATH#*:} exec podman "$@""#;
+    require::root();
+    require::programs(&["podman", "nft"]);
+    let mut cluster = LocalCluster::start();
+    let token = cluster.token(&["auth", "join-token", "create"]);
+    cluster.environment.write("bin/podman", PODMAN);
+    let script = "chmod +x bin/podman; PATH=$PWD/bin:$PATH; unset ICEFIELD_NO_DRIVER_CHECKS";
+    cluster.agent_after("n1", &["--join", &token], script);
+    let read_pid = || std::fs::read_to_string(cluster.environment.path("bin/podman.hung")).ok()?.trim().parse().ok();
+    wait_for("the check to hang", || read_pid().is_some());
+    let pid = read_pid().unwrap();
+    (cluster, pid)
+}
+
+#[test]
+fn a_podman_that_hangs_ends_with_its_agent() {
+    let (mut cluster, pid) = node_with_hanging_check();
+    cluster.kill("n1");
+    // A zombie has no program.
+    wait_for("Podman to end", || std::fs::read_link(format!("/proc/{pid}/exe")).is_err());
+}
+
 mod platforms {
     use super::*;
-    use crate::common::secure::{LocalCluster, wait_for};
 
     #[test]
     fn a_podman_that_hangs_once_passes_its_check_in_time() {
-        const PODMAN: &str = r#"#!/bin/sh
-            case "$*" in *driver.check*) mkdir "$0.hung" 2> /dev/null && sleep 600 ;; esac
-            PATH=${PATH#*:} exec podman "$@""#;
-        require::root();
-        require::programs(&["podman", "nft"]);
-        let mut cluster = LocalCluster::start();
-        let token = cluster.token(&["auth", "join-token", "create"]);
-        cluster.environment.write("bin/podman", PODMAN);
-        cluster.agent_after(
-            "n1",
-            &["--join", &token],
-            "chmod +x bin/podman; PATH=$PWD/bin:$PATH; unset ICEFIELD_NO_DRIVER_CHECKS",
-        );
+        let (cluster, _) = node_with_hanging_check();
         cluster.environment.write("icefield.star", "cluster('c')\nnode('n1')");
         cluster.environment.ok(["apply", "--yes"]);
         let status = || cluster.environment.ok(["status", "--json"]);
         wait_for("the check", || status().contains(r#""container": "passed""#));
-        assert!(cluster.environment.path("bin/podman.hung").exists());
     }
 
     #[test]

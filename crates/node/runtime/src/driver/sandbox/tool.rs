@@ -1,4 +1,5 @@
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use icefield_fs::check_room;
 use icefield_fs::untrusted::remove_tree;
 use icefield_process::{Run, checked, name_of};
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::context::Context as _;
 
@@ -14,18 +16,27 @@ use crate::context::Context as _;
 /// # Errors
 /// The command fails or times out. The message is the tool's own.
 pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
-    finish(&name_of(command), Run::new(command, limit).stdout(Stdio::null()), || Ok(())).map(drop)
+    finish(&name_of(command), tool(command, limit).stdout(Stdio::null()), || Ok(())).map(drop)
 }
 
 /// Runs a tool like [`run_tool`], with `input` as its stdin, and returns its stdout.
 pub(crate) fn query_tool(command: &mut Command, input: &[u8], limit: Duration) -> io::Result<String> {
-    finish(&name_of(command), Run::new(command, limit).input(input), || Ok(()))
+    finish(&name_of(command), tool(command, limit).input(input), || Ok(()))
 }
 
 /// Like [`run_tool`], but kills the command before it fills the disk that contains `directory`.
 pub(crate) fn run_tool_with_disk_guard(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
     check_room(directory, 0)?;
-    finish(&name_of(command), Run::new(command, limit).stdout(Stdio::null()), || check_room(directory, 0)).map(drop)
+    finish(&name_of(command), tool(command, limit).stdout(Stdio::null()), || check_room(directory, 0)).map(drop)
+}
+
+/// Prepares a run that the kernel kills when the calling thread ends. Nothing else enforces the timeout once this process is gone, and a
+/// Podman that hangs holds a lock that all others on the machine share (containers/podman#29646).
+#[expect(unsafe_code, reason = "the standard library cannot set a parent-death signal")]
+fn tool(command: &mut Command, limit: Duration) -> Run<'_> {
+    // SAFETY: the closure makes one system call, and allocates nothing.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    Run::new(command, limit)
 }
 
 fn finish(name: &str, run: Run<'_>, may_go_on: impl FnMut() -> io::Result<()>) -> io::Result<String> {
