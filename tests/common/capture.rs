@@ -36,9 +36,9 @@ def counter(run, writer, **more):
 /// Applies `declarations`, with a directory as the target of backups.
 pub(crate) fn deploy(node: &Node, declarations: &str) {
     require::program("restic");
-    let target = node.data().join("target");
-    // The agent may not be root.
-    node.output_of(&format!("mkdir -p -m 777 {target:?}"));
+    // The server writes to the target, and the node may be another machine.
+    let target = node.cluster.environment.path("target");
+    std::fs::create_dir_all(&target).unwrap();
     node.declare(&format!("TARGET = directory_target({target:?})\n{PRELUDE}\n{declarations}\n"));
     node.ok(&["apply", "--yes", "--impure"]);
 }
