@@ -267,7 +267,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     workstation.version("broken", r#"[ "$1" = agent ] && [ "$(uname -n)" = web-2 ] && exit 1 # broken"#);
     let outcome = upgrade("broken");
     assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 is rolled back"), "{outcome:#?}");
-    assert!(installed(2).contains("second") && installed(1).contains("broken"), "the only server cannot go back");
+    assert!((1..=2).all(|number| installed(number).contains("second")), "the only server goes back too");
 
     // A node also becomes a server. A server that fails to start is rolled back before the next one is upgraded.
     install(2, &["--as-server", "--yes"]);
