@@ -27,7 +27,6 @@ mod event_filter;
 #[cfg(feature = "linux")]
 mod hardening;
 mod login_file;
-#[cfg(feature = "linux")]
 pub mod open_files;
 mod outage;
 pub mod output;

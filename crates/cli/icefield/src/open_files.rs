@@ -13,6 +13,7 @@ pub fn raise_file_limit() {
 
 /// Prevents inherited file descriptors, except the standard streams, from leaking into child processes. Otherwise a long-running child
 /// could hold a pipe, port or lock that our parent forgot to close.
+#[cfg(feature = "linux")]
 pub(crate) fn set_cloexec_on_inherited_fds() {
     close_fds::set_fds_cloexec(3, &[]);
 }
