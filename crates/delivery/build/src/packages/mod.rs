@@ -70,7 +70,7 @@ pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFail
     Ok(watched)
 }
 
-/// Packs all files of a directory, for a spec that a program generates. [`send`] uploads the package.
+/// Packs all files of a directory, for a spec that a program generates. `send` uploads the package.
 ///
 /// # Errors
 /// The files cannot be read or stored, or exceed the size limit of a package.
