@@ -244,6 +244,19 @@ fn a_restore_excludes_moves_and_fails_with_its_node() {
 }
 
 #[test]
+fn a_cancel_that_names_the_service_ends_the_restore_of_its_replica() {
+    let mut world = World::settled(&one_database(1, to_directory("/a")));
+    back_up(&mut world, "db/0").unwrap();
+    world.restic.is_slow = true;
+    begin(&mut world, latest("db/0"));
+    world.run(1_000);
+    assert!(matches!(step(&mut world, BackupStep::Cancel(owner("db"))), Applied::Done(_)));
+    world.restic.is_slow = false;
+    world.run(5_000);
+    assert_eq!(origins(&world, "db/0"), []);
+}
+
+#[test]
 fn a_restore_into_another_namespace_needs_access_to_both() {
     let in_namespace = |namespace, service| Service { namespace: Some(name(namespace)), ..service };
     let source = in_namespace("shop", database(1, BackupPolicy::default()));

@@ -261,6 +261,34 @@ fn only_the_node_with_a_task_has_access_and_only_while_it_runs() {
 }
 
 #[test]
+fn snapshots_stay_in_their_repository_when_the_target_changes() {
+    let mut world = World::settled(&one_database(1, to_directory("/a")));
+    let old = back_up(&mut world, "db/0").unwrap();
+    world.apply(&one_database(1, to_directory("/b")));
+    let new = back_up(&mut world, "db/0").unwrap();
+    let repositories = backups(&world, "db/0").repositories;
+    let targets_of = |id: &SnapshotId| -> Vec<&str> {
+        let holders = repositories.iter().filter(|one| one.snapshots.iter().any(|snapshot| snapshot.id == *id));
+        holders.map(|one| one.target.as_str()).collect()
+    };
+    assert_eq!((targets_of(&old), targets_of(&new)), (vec!["/a"], vec!["/b"]));
+}
+
+#[test]
+fn only_a_target_that_a_team_has_chosen_is_marked_for_the_sandbox() {
+    let of_team = Service { namespace: Some(name("shop")), ..database(1, to_directory("/a")) };
+    let mut world = World::settled(&spec(1, &[("db", database(1, to_directory("/a"))), ("shop/db", of_team)]));
+    world.restic.is_slow = true;
+    for of in ["db/0", "shop/db/0"] {
+        request(&mut world, of, BackupKind::Backup);
+    }
+    world.run(1_000);
+    let tasks = world.state.node_config(&name("n1")).unwrap().config.backups.tasks;
+    let is_marked = |of| tasks.values().find(|task| task.owner == owner(of)).unwrap().is_tenant_target;
+    assert_eq!(["db/0", "shop/db/0"].map(is_marked), [false, true]);
+}
+
+#[test]
 fn a_node_runs_two_backups_at_a_time() {
     let mut world = World::settled(&spec(1, &[("db", database(5, to_directory("/a")))]));
     world.restic.is_slow = true;

@@ -1,9 +1,11 @@
 //! Stores: their lineage, and changes of their replica count.
 
-use icefield_api::{NodeAction, OrphanReason, RolloutAction, RolloutState};
+use icefield_api::{
+    CopyState, NodeAction, OrphanReason, RolloutAction, RolloutState, StoredVolume, VolumeCopy, VolumeMetadata,
+};
 use icefield_cluster::state::VolumeStep;
 use icefield_cluster::{Applied, Command};
-use icefield_spec::{Membership, Name, Spec};
+use icefield_spec::{Bytes, Membership, Name, NamedVolume, Spec};
 
 use crate::backups::{lose, owner};
 use crate::declare::{members, name, spec};
@@ -148,6 +150,47 @@ fn changes_that_do_not_fit_the_data_are_refused() {
     change(&mut world, &spec(3, &[]));
     assert_refused(world.apply(&reformatted), "cannot change");
     assert_refused(world.apply(&database("v1", 1)), "start it with 3 replicas");
+}
+
+#[test]
+fn a_moved_volume_keeps_its_lineage_name_and_size() {
+    let mut declared = spec(2, &[("db", members("v1", 1))]);
+    let service = declared.services.get_mut("db").unwrap();
+    service.unit.volumes.get_mut("data").unwrap().size = Some(Bytes::new(1 << 30));
+    service.named_volume = Some(NamedVolume { volume: name("data"), name: name("orders") });
+    let mut world = World::settled(&declared);
+    // A size is recorded when its spec is replaced.
+    declared.services.insert(name("web"), crate::declare::service("v1", 1));
+    change(&mut world, &declared);
+    let current = |world: &World| {
+        let records = world.state.volumes.of(&owner("db/0"));
+        let record = records.iter().find(|record| record.orphan_reason().is_none()).unwrap();
+        (record.store.clone(), record.name.clone(), record.size)
+    };
+    let before = current(&world);
+    assert!(matches!(before, (Some(_), Some(_), Some(_))));
+    let node = world.agents.keys().find(|node| world.node_of("db/0").as_ref() != Some(*node)).unwrap().clone();
+    step(&mut world, VolumeStep::Move { owner: owner("db/0"), node: node.clone() });
+    for (id, fetch) in world.state.node_config(&node).unwrap().config.fetches {
+        let copy = VolumeCopy { id, epoch: fetch.epoch, state: CopyState::CaughtUp };
+        world.agents.get_mut(&node).unwrap().copies.push(copy);
+        world.run(5_000);
+        let metadata = Some(VolumeMetadata::new(id, fetch.epoch, fetch.owner, fetch.key));
+        world.agents.get_mut(&node).unwrap().disk.insert(id, StoredVolume { metadata, mounted: false });
+    }
+    world.until(30_000, |world| world.state.moves.is_empty() && world.is_settled());
+    assert_eq!((world.node_of("db/0"), current(&world)), (Some(node), before));
+}
+
+#[test]
+fn released_data_does_not_bind_the_settings_of_a_store() {
+    let mut world = World::settled(&database("v1", 1));
+    change(&mut world, &spec(3, &[]));
+    assert!(matches!(step(&mut world, VolumeStep::Release { owner: owner("db/0") }), Applied::Done(_)));
+    let mut reformatted = database("v1", 1);
+    let store = reformatted.services.get_mut("db").unwrap().unit.store.as_mut().unwrap();
+    store.immutable.insert("format".into(), "2".into());
+    change(&mut world, &reformatted);
 }
 
 #[test]

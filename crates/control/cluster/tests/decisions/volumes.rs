@@ -1,11 +1,12 @@
 //! Replicas that are pinned to their node by a volume there.
 
-use icefield_api::{NodeAction, VolumeChoice, VolumeDetach};
+use icefield_api::{ConditionKind, NodeAction, StoredVolume, VolumeChoice, VolumeDetach, VolumeMetadata};
 use icefield_cluster::state::VolumeStep;
 use icefield_cluster::{Applied, Command};
-use icefield_plan::VolumeId;
-use icefield_spec::{NamedVolume, Spec, Volume, VolumeSource};
+use icefield_plan::{Epoch, VolumeId};
+use icefield_spec::{NamedVolume, Service, Spec, Volume, VolumeSource};
 
+use crate::backups::{conditions, owner};
 use crate::declare::{name, service, spec, store};
 use crate::world::World;
 
@@ -182,7 +183,8 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
     world.run(20_000);
     assert_eq!(world.healthy("web"), 1);
     assert_condition(&world, &format!("icefield volume use web/0 {home}"));
-    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Rejected(_)));
+    assert!(conditions(&world).contains(&ConditionKind::VolumeConflict));
+    assert_refused(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), "has conflicting copies");
 
     step(
         &mut world,
@@ -190,6 +192,60 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
     );
     world.until(20_000, |world| world.state.recovery.is_none() && world.is_settled());
     assert_eq!(data_of(&world, "web/0"), before);
+}
+
+#[test]
+fn an_unknown_copy_stops_no_replica_but_keeps_a_stopped_one_from_its_data() {
+    let db = spec(2, &[("web", store("v1", 1))]);
+    let mut world = World::settled(&db);
+    let home = world.node_of("web/0").unwrap();
+    let before = data_of(&world, "web/0");
+    let id = VolumeId::derive(&"unknown");
+    let metadata = Some(VolumeMetadata::new(id, Epoch::FIRST, owner("web/0"), name("data")));
+    let (_, other) = world.agents.iter_mut().find(|(node, _)| **node != home).unwrap();
+    other.disk.insert(id, StoredVolume { metadata, mounted: false });
+    world.run(5_000);
+    assert!(conditions(&world).contains(&ConditionKind::VolumeConflict));
+    let offers_data = |world: &World| {
+        serde_json::to_string(&world.state.offered_config(&home).unwrap().config)
+            .unwrap()
+            .contains(&before[0].to_string())
+    };
+    assert!(offers_data(&world) && data_of(&world, "web/0") == before);
+
+    world.apply(&spec(2, &[]));
+    world.run(15_000);
+    world.apply(&db);
+    world.run(5_000);
+    assert_eq!(data_of(&world, "web/0"), []);
+    let choice = VolumeChoice { owner: owner("web/0"), node: home, id: None, allow_outdated: false };
+    step(&mut world, VolumeStep::Use(choice));
+    world.until(20_000, World::is_settled);
+    assert_eq!(data_of(&world, "web/0"), before);
+}
+
+#[test]
+fn a_move_is_aborted_when_its_replica_gets_another_volume() {
+    let mut world = World::settled(&spec(2, &[("web", store("v1", 1))]));
+    let home = world.node_of("web/0").unwrap();
+    let node = world.agents.keys().find(|node| **node != home).unwrap().clone();
+    step(&mut world, VolumeStep::Move { owner: owner("web/0"), node });
+    world.run(1_000);
+    assert_eq!(world.state.moves.len(), 1);
+    let mut larger = store("v2", 1);
+    larger.unit.volumes.insert(name("logs"), Volume::default());
+    world.apply(&spec(2, &[("web", larger)]));
+    world.until(30_000, |world| world.state.moves.is_empty() && world.is_settled());
+    assert_eq!((world.node_of("web/0"), data_of(&world, "web/0").len()), (Some(home), 2));
+}
+
+#[test]
+fn a_daemon_does_not_wait_for_its_data_on_an_undeclared_node() {
+    let daemons = |nodes| spec(nodes, &[("web", Service { daemon: true, ..store("v1", 0) })]);
+    let mut world = World::settled(&daemons(2));
+    world.apply(&daemons(1));
+    world.run(20_000);
+    assert!(!conditions(&world).contains(&ConditionKind::VolumeUnavailable));
 }
 
 /// Returns a spec with one database whose volume is reached over the network.
