@@ -127,6 +127,7 @@ fn the_retention_runs_without_the_node_survives_a_new_leader_and_earns_no_retry(
     world.change_leader();
     assert_eq!(tasks_after(&mut world, 10), 0);
     assert_eq!(world.state.retention_tasks().len(), 1);
+    assert!(world.state.awaits_retention(world.state.retention_tasks()[0].id));
 
     world.restic.cannot_prune = true;
     world.restic.is_pruning_slowly = false;
