@@ -1,8 +1,7 @@
 //! Restores of volumes from their backups.
 
 use icefield_api::{
-    BackupCause, BackupKind, ClusterSnapshot, ConditionKind, CopyState, OrphanReason, RestorePhase, RestoreRequest,
-    StoredVolume, VolumeChoice, VolumeCopy, VolumeMetadata,
+    BackupCause, BackupKind, ClusterSnapshot, ConditionKind, OrphanReason, RestorePhase, RestoreRequest, VolumeChoice,
 };
 use icefield_cluster::reconcile::plan_restore;
 use icefield_cluster::state::{Author, BackupStep, DisasterRecoveryStep, VolumeRecord, VolumeStep};
@@ -409,14 +408,7 @@ fn a_move_onto_the_target_node_starts_a_backup_and_leaves_a_copy_to_return_to() 
     back_up(&mut world, "db/0").unwrap();
     let node = holder(&world);
     world.restic.is_slow = true;
-    volumes::step(&mut world, VolumeStep::Move { owner: owner("db/0"), node: node.clone() });
-    for (id, fetch) in world.state.node_config(&node).unwrap().config.fetches {
-        let copy = VolumeCopy { id, epoch: fetch.epoch, state: CopyState::CaughtUp };
-        world.agents.get_mut(&node).unwrap().copies.push(copy);
-        world.run(3_000);
-        let metadata = Some(VolumeMetadata::new(id, fetch.epoch, fetch.owner, fetch.key));
-        world.agents.get_mut(&node).unwrap().disk.insert(id, StoredVolume { metadata, mounted: false });
-    }
+    volumes::move_volumes(&mut world, "db/0", &node);
     world.until(30_000, |world| holder(world) != node && world.healthy("db") == 1);
 
     lose(&mut world, &node);

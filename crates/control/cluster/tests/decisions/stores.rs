@@ -1,15 +1,13 @@
 //! Stores: their lineage, and changes of their replica count.
 
-use icefield_api::{
-    CopyState, NodeAction, OrphanReason, RolloutAction, RolloutState, StoredVolume, VolumeCopy, VolumeMetadata,
-};
+use icefield_api::{NodeAction, OrphanReason, RolloutAction, RolloutState};
 use icefield_cluster::state::VolumeStep;
 use icefield_cluster::{Applied, Command};
 use icefield_spec::{Bytes, Membership, Name, NamedVolume, Spec};
 
 use crate::backups::{lose, owner};
 use crate::declare::{members, name, spec};
-use crate::volumes::{assert_refused, data_of, step};
+use crate::volumes::{assert_refused, data_of, move_volumes, step};
 use crate::world::World;
 
 fn database(version: &str, replicas: u32) -> Spec {
@@ -170,14 +168,7 @@ fn a_moved_volume_keeps_its_lineage_name_and_size() {
     let before = current(&world);
     assert!(matches!(before, (Some(_), Some(_), Some(_))));
     let node = world.agents.keys().find(|node| world.node_of("db/0").as_ref() != Some(*node)).unwrap().clone();
-    step(&mut world, VolumeStep::Move { owner: owner("db/0"), node: node.clone() });
-    for (id, fetch) in world.state.node_config(&node).unwrap().config.fetches {
-        let copy = VolumeCopy { id, epoch: fetch.epoch, state: CopyState::CaughtUp };
-        world.agents.get_mut(&node).unwrap().copies.push(copy);
-        world.run(5_000);
-        let metadata = Some(VolumeMetadata::new(id, fetch.epoch, fetch.owner, fetch.key));
-        world.agents.get_mut(&node).unwrap().disk.insert(id, StoredVolume { metadata, mounted: false });
-    }
+    move_volumes(&mut world, "db/0", &node);
     world.until(30_000, |world| world.state.moves.is_empty() && world.is_settled());
     assert_eq!((world.node_of("db/0"), current(&world)), (Some(node), before));
 }

@@ -1,10 +1,12 @@
 //! Replicas that are pinned to their node by a volume there.
 
-use icefield_api::{ConditionKind, NodeAction, StoredVolume, VolumeChoice, VolumeDetach, VolumeMetadata};
+use icefield_api::{
+    ConditionKind, CopyState, NodeAction, StoredVolume, VolumeChoice, VolumeCopy, VolumeDetach, VolumeMetadata,
+};
 use icefield_cluster::state::VolumeStep;
 use icefield_cluster::{Applied, Command};
 use icefield_plan::{Epoch, VolumeId};
-use icefield_spec::{NamedVolume, Service, Spec, Volume, VolumeSource};
+use icefield_spec::{Name, NamedVolume, Service, Spec, Volume, VolumeSource};
 
 use crate::backups::{conditions, owner};
 use crate::declare::{name, service, spec, store};
@@ -58,6 +60,18 @@ pub(crate) fn step(world: &mut World, step: VolumeStep) -> Applied {
 #[track_caller]
 pub(crate) fn assert_refused(applied: Applied, reason: &str) {
     assert!(matches!(&applied, Applied::Rejected(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
+}
+
+/// Starts a move to `node`, and plays its agent: it catches up with each volume, and then stores it.
+pub(crate) fn move_volumes(world: &mut World, of: &str, node: &Name) {
+    step(world, VolumeStep::Move { owner: owner(of), node: node.clone() });
+    for (id, fetch) in world.state.node_config(node).unwrap().config.fetches {
+        let copy = VolumeCopy { id, epoch: fetch.epoch, state: CopyState::CaughtUp };
+        world.agents.get_mut(node).unwrap().copies.push(copy);
+        world.run(3_000);
+        let metadata = Some(VolumeMetadata::new(id, fetch.epoch, fetch.owner, fetch.key));
+        world.agents.get_mut(node).unwrap().disk.insert(id, StoredVolume { metadata, mounted: false });
+    }
 }
 
 #[track_caller]
