@@ -11,6 +11,7 @@ mod addons;
 mod bad_input;
 mod commands;
 mod compatibility;
+mod contexts;
 mod data_formats;
 mod dev;
 mod discovery;

@@ -140,9 +140,9 @@ impl Search {
 fn search(cluster: &LocalCluster, values: &[&str]) -> Search {
     let mut search = Search::new(values);
     search.directory(&cluster.environment.path(""));
-    let home = fs::read(cluster.environment.path("home/cluster.json")).unwrap();
+    let home = fs::read(cluster.environment.path("home/contexts.json")).unwrap();
     let login: Value = serde_json::from_slice(&home).unwrap();
-    let token = login["token"].as_str().unwrap().to_owned();
+    let token = login["logins"][0]["token"].as_str().unwrap().to_owned();
     let held = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap();
     let http =
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);

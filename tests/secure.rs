@@ -164,7 +164,7 @@ fn machines_join_and_user_roles_are_enforced() {
     ] {
         assert_eq!(mode(&cluster.data(name).join(file)), 0o600, "{name}/{file}");
     }
-    assert_eq!(mode(&cluster.environment.path("home/cluster.json")), 0o600);
+    assert_eq!(mode(&cluster.environment.path("home/contexts.json")), 0o600);
     assert!(!cluster.data("s1").join("founding.json").exists());
     assert!(!cluster.data("n1").join("joining.pem").exists());
 

@@ -54,11 +54,11 @@ fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
     const NOTES: usize = 5_200;
     let mut cluster = LocalCluster::start();
     let login: Value =
-        serde_json::from_slice(&fs::read(cluster.environment.path("home/cluster.json")).unwrap()).unwrap();
+        serde_json::from_slice(&fs::read(cluster.environment.path("home/contexts.json")).unwrap()).unwrap();
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;
     let keyring = Keyring::new(KeyringContent::new(bundle, None));
     let client = Client::over(keyring.http(HttpOptions::default(), ExpectedPeer::Server), [cluster.url("s1")]);
-    let client = client.with_token(login["token"].as_str().unwrap());
+    let client = client.with_token(login["logins"][0]["token"].as_str().unwrap());
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let notes = stream::iter(0..NOTES).map(|number| {
             let client = client.clone();
@@ -71,7 +71,7 @@ fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
     // A command gives the servers only a second to name each other, which a busy machine may miss.
     wait_for("the login to know all servers", || {
         cluster.environment.run(["cluster", "member", "list"]);
-        let login = fs::read_to_string(cluster.environment.path("home/cluster.json")).unwrap();
+        let login = fs::read_to_string(cluster.environment.path("home/contexts.json")).unwrap();
         ["s2", "s3"].iter().all(|server| login.contains(&cluster.url(server)))
     });
     cluster.kill("s1");

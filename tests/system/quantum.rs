@@ -48,7 +48,7 @@ namespace("physics", memory = "600MiB", host_processes = True)"#;
     };
     let split = run(&student, chain(12, 3, "--replicas 2"));
     assert!(
-        split.code == Some(0) && split.stderr.starts_with("physics/chain-") && split.stderr.contains("on n1, n2"),
+        split.code == Some(0) && split.stderr.contains("\nphysics/chain-") && split.stderr.contains("on n1, n2"),
         "{split:#?}"
     );
     let beyond = run(&student, chain(26, 1, ""));

@@ -165,7 +165,7 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     };
     assert_eq!(over_the_same_connection().unwrap(), 200);
     // The login of another user, who runs no command until the server is removed.
-    let login = cluster.environment.path("home/cluster.json");
+    let login = cluster.environment.path("home/contexts.json");
     let before = fs::read(&login).unwrap();
 
     cluster.environment.ok(["cluster", "member", "remove", "s3"]);

@@ -15,8 +15,8 @@ use crate::{Kubernetes, controller};
 /// blue/green rollouts. While it is down, pods are scheduled as usual.
 #[derive(Debug, Args)]
 pub(crate) struct SchedulerArgs {
-    /// The kubeconfig context [default: the current one]
-    #[arg(long, value_name = "NAME", global = true)]
+    /// The kubeconfig context; the current one if `None`.
+    #[arg(from_global)]
     context: Option<String>,
     #[command(subcommand)]
     command: SchedulerCommand,

@@ -24,8 +24,8 @@ pub(crate) struct SyncArgs {
     /// The Prometheus that scrapes the kubelets, node_exporter and kube-state-metrics
     #[arg(long, value_name = "URL")]
     prometheus: String,
-    /// The kubeconfig context [default: the current one]
-    #[arg(long, value_name = "NAME")]
+    /// The kubeconfig context; the current one if `None`.
+    #[arg(from_global)]
     context: Option<String>,
     /// Reserve capacity for the demand forecast within this time
     #[arg(long, value_name = "TIME", default_value = "15m")]

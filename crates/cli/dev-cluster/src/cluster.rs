@@ -220,6 +220,7 @@ impl DevCluster {
             schema: 1,
             pid: std::process::id(),
             file: self.file.clone(),
+            started_in: std::env::current_dir().unwrap_or_default(),
             data: self.layout.root().to_path_buf(),
             temporary: self.temporary,
             servers: servers.collect(),

@@ -46,6 +46,8 @@ pub struct Running {
     pub pid: u32,
     /// The source file that is applied.
     pub file: PathBuf,
+    /// The working directory of `icefield dev`.
+    pub started_in: PathBuf,
     /// The data directory.
     pub data: PathBuf,
     /// True if the data directory is removed on shutdown.

@@ -24,6 +24,13 @@ struct Entry {
     data: PathBuf,
 }
 
+/// Marks a directory in which commands go to a dev cluster. The mark outlives the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+struct Selection {
+    /// True for the directory of a source file, which selects the cluster for its subdirectories too.
+    is_project: bool,
+}
+
 impl Registry {
     /// Opens this user's registry.
     pub fn open() -> Result<Self, CommandError> {
@@ -68,13 +75,56 @@ impl Registry {
         layouts.filter_map(|layout| layout.read_running()).collect()
     }
 
-    /// Returns the running cluster; an error if there are several, because a command could mean any of them.
-    pub fn only_running(&self) -> Result<Option<Running>, CommandError> {
+    /// Makes commands go to the dev cluster of `file`, in its project and in the directory where it was started.
+    pub fn select(&self, file: &Path, started_in: &Path) -> Result<(), CommandError> {
+        private_directory(&self.directory.join("selected"))?;
+        // That directory may be another project's.
+        if !self.selection(started_in).exists() {
+            write_json(&self.selection(started_in), &Selection { is_project: false })?;
+        }
+        write_json(&self.selection(&project_of(file)), &Selection { is_project: true })
+    }
+
+    /// Lets commands in the working directory go to the current context again.
+    pub fn deselect(&self) -> Result<(), CommandError> {
+        Ok(self.selections().iter().try_for_each(fs::remove_file)?)
+    }
+
+    /// Returns true if commands in the working directory are meant for a dev cluster, whether it is running or not.
+    pub fn is_selected(&self) -> bool {
+        !self.selections().is_empty()
+    }
+
+    /// Returns the files that select a dev cluster for the working directory.
+    fn selections(&self) -> Vec<PathBuf> {
+        let here = std::env::current_dir().unwrap_or_default();
+        let selection_of = |directory: &Path| {
+            let file = self.selection(directory);
+            let selection: Selection = serde_json::from_slice(&read_private(&file).ok()?).ok()?;
+            (selection.is_project || directory == here).then_some(file)
+        };
+        here.ancestors().filter_map(selection_of).collect()
+    }
+
+    /// Returns the running cluster of the innermost project around the working directory, else the one that was started there. In a
+    /// directory that has never had one, any will do. It is an error if that leaves several.
+    fn of_working_directory(&self) -> Result<Option<Running>, CommandError> {
+        let here = std::env::current_dir().unwrap_or_default();
+        let closeness = |running: &Running| {
+            let project = project_of(&running.file);
+            let depth = here.starts_with(&project).then(|| project.components().count());
+            (depth, running.started_in == here)
+        };
         let mut running = self.running();
+        let closest = running.iter().map(closeness).max();
+        if closest == Some((None, false)) && self.is_selected() {
+            return Ok(None);
+        }
+        running.retain(|running| Some(closeness(running)) == closest);
         if running.len() < 2 {
             return Ok(running.pop());
         }
-        let error = CommandError::new("several dev clusters are running; select one");
+        let error = CommandError::new("several dev clusters are running; select one, or change to its directory");
         Err(running.iter().fold(error, |error, cluster| {
             let file = cluster.file.display();
             let data = cluster.data.display();
@@ -82,9 +132,9 @@ impl Registry {
         }))
     }
 
-    /// Returns the running cluster with its data in `data`; without `data`, the only one that is running.
+    /// Returns the running cluster with its data in `data`; without `data`, that of the working directory.
     pub fn find(&self, data: Option<&Path>) -> Result<Option<Running>, CommandError> {
-        let Some(data) = data else { return self.only_running() };
+        let Some(data) = data else { return self.of_working_directory() };
         let layout = Layout::new(existing_directory(data)?);
         let Some(running) = layout.read_running() else { return Ok(None) };
         Ok(layout.is_locked().then_some(running))
@@ -98,7 +148,21 @@ impl Registry {
     }
 
     fn entry(&self, data: &Path) -> PathBuf {
-        let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_path_buf());
-        self.directory.join(format!("{}.json", Revision::of(&data.to_string_lossy()).short()))
+        self.directory.join(file_name_for(data))
     }
+
+    fn selection(&self, directory: &Path) -> PathBuf {
+        self.directory.join("selected").join(file_name_for(directory))
+    }
+}
+
+/// Returns the directory of a source file, without symbolic links, as the working directory is.
+fn project_of(file: &Path) -> PathBuf {
+    let directory = file.parent().unwrap_or(file);
+    fs::canonicalize(directory).unwrap_or_else(|_| directory.to_path_buf())
+}
+
+fn file_name_for(directory: &Path) -> String {
+    let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.to_path_buf());
+    format!("{}.json", Revision::of(&directory.to_string_lossy()).short())
 }

@@ -10,7 +10,7 @@ use crate::{Layout, Registry};
 /// The shutdown timeout of a cluster.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
 
-/// Stops the dev cluster in `data`, or else the only running one.
+/// Stops the dev cluster in `data`, or else that of the working directory.
 pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), CommandError> {
     let registry = Registry::open()?;
     let layout = match data {
@@ -21,11 +21,12 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
             }
             layout
         }
-        None => match registry.only_running()? {
+        None => match registry.find(None)? {
             Some(running) => Layout::new(running.data),
             None => {
                 sweep(&registry, reporter);
-                reporter.info("no dev cluster is running");
+                let place = if registry.running().is_empty() { "" } else { " for this directory" };
+                reporter.info(&format!("no dev cluster is running{place}"));
                 for kept in registry.layouts().iter().filter(|layout| is_persistent(layout)) {
                     let data = kept.root().display();
                     reporter.info(&format!(

@@ -77,6 +77,11 @@ pub(crate) fn dispatch() -> Result<(), CommandError> {
     if !cluster.server.is_empty() {
         command.env("ICEFIELD_SERVER", cluster.server.join(","));
     }
+    if let Some(context) = &cluster.context {
+        command.env("ICEFIELD_CONTEXT", context);
+        // The Kubernetes add-on does not read the variable.
+        command.args(is_known(&name).then(|| format!("--context={context}")));
+    }
     Err(exec(command, arguments))
 }
 
@@ -150,7 +155,7 @@ struct Invocation {
 }
 
 impl Invocation {
-    /// Parses `icefield [--server URL] NAME ARGS`; `help NAME ARGS` counts as `NAME ARGS --help`.
+    /// Parses `icefield [--context NAME] NAME ARGS`; `help NAME ARGS` counts as `NAME ARGS --help`.
     fn parse(command_line: impl IntoIterator<Item = OsString>) -> Option<Self> {
         let parser = ClusterArgs::augment_args(Command::new("icefield")).allow_external_subcommands(true);
         let matches = ignore_empty_env_vars(parser).try_get_matches_from(command_line).ok()?;

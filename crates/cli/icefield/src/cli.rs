@@ -9,7 +9,7 @@ use icefield_command::CommandError;
 use crate::args::ClusterArgs;
 use crate::command_groups::group_commands_in_help;
 use crate::environment::ignore_empty_env_vars;
-use crate::platform::Delegation;
+use crate::platform::{Delegation, Platform, unsupported};
 use crate::{addon, commands};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
@@ -46,6 +46,9 @@ impl Cli {
     /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> Result<u8, CommandError> {
         if let Some((platform, _)) = self.command.delegation()? {
+            if platform == Platform::Nomad && self.cluster.context.is_some() {
+                return Err(unsupported("--context", platform).hint("select the cluster with NOMAD_ADDR"));
+            }
             return Err(addon::forward(platform.name()));
         }
         let cluster = &self.cluster;
@@ -57,7 +60,10 @@ impl Cli {
             Command::Docs(arguments) => commands::docs::run(&arguments, &Self::command()),
             Command::Library(arguments) => commands::library::run(&arguments),
             Command::Lsp(arguments) => commands::lsp::run(&arguments),
-            Command::Login(arguments) => commands::login::run(&arguments),
+            Command::Login(arguments) => commands::login::run(cluster, &arguments),
+            Command::Logout(_) => commands::context::log_out(cluster),
+            Command::Whoami(arguments) => commands::context::whoami(cluster, &arguments),
+            Command::Context(arguments) => commands::context::run(cluster, &arguments),
             Command::Import(arguments) => commands::import::run(&arguments),
             Command::Completions(arguments) => commands::completions::run(&arguments, Self::command()),
             Command::Status(arguments) => commands::status::run(cluster, &arguments),
@@ -127,6 +133,9 @@ pub(crate) enum Command {
     Library(commands::library::LibraryArgs),
     Lsp(commands::lsp::LspArgs),
     Login(commands::login::LoginArgs),
+    Logout(commands::context::LogoutArgs),
+    Whoami(commands::context::WhoamiArgs),
+    Context(commands::context::ContextArgs),
     Import(commands::import::ImportArgs),
     Completions(commands::completions::CompletionsArgs),
     Status(commands::status::StatusArgs),

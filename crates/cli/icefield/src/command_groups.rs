@@ -3,7 +3,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The top-level commands by group, most used first.
-pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
     (
         "Inspect and debug",
@@ -13,7 +13,8 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
         "Manage",
         &["service", "job", "route", "secret", "volume", "backup", "stack", "node", "machine", "cluster", "auth"],
     ),
-    ("Setup", &["init", "login", "install", "server", "agent", "git", "gitops"]),
+    ("Setup", &["init", "install", "server", "agent", "git", "gitops"]),
+    ("Login", &["login", "logout", "whoami", "context"]),
     ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];
@@ -72,7 +73,7 @@ mod tests {
         assert!(help.lines().count() <= 48, "{help}");
         let (_, list) = help.split_once("Deploy:").unwrap();
         let (list, options) = list.split_once("Options:").unwrap();
-        assert!(options.contains("--server"), "{options}");
+        assert!(options.contains("--context"), "{options}");
         for line in list.lines() {
             assert!(line.chars().count() <= 80, "{line}");
         }

@@ -1,6 +1,8 @@
 //! Finds the target cluster and creates clients for it.
 
+use std::fmt;
 use std::path::Path;
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use icefield_api::{Stale, is_local_url};
@@ -9,13 +11,16 @@ use icefield_command::CommandError;
 pub use icefield_command::client::{Connector, NO_WAIT, checked, is_dev_cluster, public_http};
 use icefield_command::environment::variable;
 pub use icefield_command::environment::{ca_bundle_path, now, runtime};
+use icefield_command::paint::style;
 #[cfg(feature = "linux")]
-use icefield_dev_cluster::Registry;
+use icefield_dev_cluster::{Registry, Running};
 use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
 use icefield_spec::Timestamp;
 
 use crate::args::{ClusterArgs, StaleArgs};
-use crate::login_file::LoginFile;
+#[cfg(feature = "linux")]
+use crate::contexts::DEV_CONTEXT;
+use crate::contexts::{Contexts, Login};
 use crate::{output, render};
 
 /// The HTTP settings for users. Each request gets its own connection, because `icefield logs` reads several streams in turn: on a shared
@@ -28,17 +33,124 @@ pub(crate) const USER_HTTP: HttpOptions = HttpOptions {
     certificates: false,
 };
 
-/// Returns a client of the cluster that the options name; else of the running dev cluster; else of the cluster that this user
-/// is logged in to; `None` if there is none.
-pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
-    if !cluster.server.is_empty() {
-        return client_for(&cluster.server).map(Some);
-    }
+/// The cluster that a command talks to.
+pub(crate) enum Target {
+    /// The servers that `--server` names.
+    Servers(Vec<String>),
+    /// A cluster that the user is logged in to.
+    Context(Box<Login>),
+    /// A cluster that `icefield dev` runs.
     #[cfg(feature = "linux")]
-    if let Some(running) = Registry::open()?.only_running()? {
-        return Ok(Some(running.client()));
+    Dev(Running),
+}
+
+impl Target {
+    /// Returns the cluster that the options name; else the dev cluster of the working directory; else the current context; else the
+    /// only dev cluster. `None` if there is none.
+    ///
+    /// # Errors
+    /// Among others: the dev cluster of the working directory has stopped, and the command would go to a real cluster instead.
+    pub(crate) fn select(cluster: &ClusterArgs) -> Result<Option<Self>, CommandError> {
+        // The option counts before ICEFIELD_SERVER, and that before ICEFIELD_CONTEXT.
+        if cluster.context.is_none() && !cluster.server.is_empty() {
+            return Ok(Some(Self::Servers(server_urls(&cluster.server)?)));
+        }
+        let contexts = Contexts::load()?;
+        let of_login = |login: &Login| Self::Context(Box::new(login.clone()));
+        match cluster.context_name().as_deref() {
+            #[cfg(feature = "linux")]
+            Some(DEV_CONTEXT) => return Ok(Some(Self::Dev(Registry::open()?.require(None)?))),
+            Some(name) => return Ok(Some(of_login(contexts.require(name)?))),
+            None => {}
+        }
+        #[cfg(feature = "linux")]
+        {
+            let registry = Registry::open()?;
+            let is_selected = registry.is_selected();
+            if (is_selected || contexts.current().is_none())
+                && let Some(running) = registry.find(None)?
+            {
+                return Ok(Some(Self::Dev(running)));
+            }
+            if is_selected && let Some(Login { name, .. }) = contexts.current() {
+                return Err(CommandError::new("the dev cluster of this directory is not running")
+                    .hint("start it with `icefield dev`")
+                    .hint(format!(
+                        "for the cluster {name}, add `--context {name}`, or run `icefield context use {name}`"
+                    )));
+            }
+        }
+        Ok(contexts.current().map(of_login))
     }
-    Ok(LoginFile::load()?.map(LoginFile::client))
+
+    /// Returns the cluster like [`Self::select`], or an error if there is none.
+    pub(crate) fn require(cluster: &ClusterArgs) -> Result<Self, CommandError> {
+        if let Some(target) = Self::select(cluster)? {
+            return Ok(target);
+        }
+        if let Some(Login { name, .. }) = Contexts::load()?.logins.first() {
+            return Err(CommandError::new("no context is selected")
+                .hint(format!("select one with `icefield context use {name}`; `icefield context list` shows all")));
+        }
+        if !cfg!(feature = "linux") {
+            return Err(CommandError::new("you are not logged in to a cluster")
+                .hint("use `icefield login URL`, or --server URL with ICEFIELD_TOKEN"));
+        }
+        Err(CommandError::new("no cluster is running locally, and you are not logged in to one").hint(
+            "start one with `icefield dev FILE`; for a remote cluster, use `icefield login URL`, or --server URL with ICEFIELD_TOKEN",
+        ))
+    }
+
+    /// Returns the name of the context; `None` for `--server`.
+    pub(crate) fn context(&self) -> Option<&str> {
+        match self {
+            Self::Servers(_) => None,
+            Self::Context(login) => Some(&login.name),
+            #[cfg(feature = "linux")]
+            Self::Dev(_) => Some(DEV_CONTEXT),
+        }
+    }
+
+    /// Returns a client that names the cluster on stderr before its first write.
+    pub(crate) fn client(&self) -> Result<Client, CommandError> {
+        TARGET.get_or_init(|| self.to_string());
+        let client = match self {
+            Self::Servers(urls) => client_for(urls.clone())?,
+            Self::Context(login) => login.client(),
+            #[cfg(feature = "linux")]
+            Self::Dev(running) => running.client(),
+        };
+        Ok(client.before_write(announce_target))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Servers(urls) => write!(formatter, "cluster at {}", urls.join(", ")),
+            Self::Context(login) => {
+                write!(formatter, "cluster {} at {}", login.name, login.servers.first().map_or("", |url| url))
+            }
+            #[cfg(feature = "linux")]
+            Self::Dev(running) => write!(formatter, "dev cluster of {}", running.file.display()),
+        }
+    }
+}
+
+/// The description of the cluster that this process talks to.
+static TARGET: OnceLock<String> = OnceLock::new();
+
+/// Names the command's cluster on stderr, once, and only if the command has one.
+pub(crate) fn announce_target() {
+    static ANNOUNCED: Once = Once::new();
+    if let Some(target) = TARGET.get() {
+        ANNOUNCED.call_once(|| output::print_to_stderr(&format!("{} {target}\n", style("→").cyan().for_stderr())));
+    }
+}
+
+/// Returns a client of the cluster that the options, the working directory or the current context select; `None` if there is none.
+pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
+    Target::select(cluster)?.map(|target| target.client()).transpose()
 }
 
 /// True if the selected cluster is one that `icefield dev` runs from `file`.
@@ -68,14 +180,7 @@ impl Connector for ClusterArgs {
 
 /// Returns the client that [`find`] returns, or an error if there is none.
 pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
-    find(cluster)?.ok_or_else(|| {
-        if !cfg!(feature = "linux") {
-            return CommandError::new("you are not logged in to a cluster")
-                .hint("use `icefield login URL`, or --server URL with ICEFIELD_TOKEN");
-        }
-        CommandError::new("no cluster is running locally, and you are not logged in to one")
-            .hint("start one with `icefield dev FILE`; for a remote cluster, use `icefield login URL`, or --server URL with ICEFIELD_TOKEN")
-    })
+    Target::require(cluster)?.client()
 }
 
 /// Warns on stderr if a response may be out of date.
@@ -96,9 +201,8 @@ pub(crate) fn require_for_read(cluster: &ClusterArgs, stale: StaleArgs) -> Resul
 }
 
 /// Returns a client of the servers with these URLs. Its token is that of a dev cluster, the one in `ICEFIELD_TOKEN`, or that of
-/// the login.
-fn client_for(urls: &[String]) -> Result<Client, CommandError> {
-    let urls = server_urls(urls)?;
+/// a login.
+fn client_for(urls: Vec<String>) -> Result<Client, CommandError> {
     if urls.iter().all(|url| url.starts_with("http://")) {
         return Ok(match local_token(&urls)? {
             Some(token) => Client::local(&token, urls),
@@ -109,9 +213,9 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     if let Some(token) = variable("ICEFIELD_TOKEN") {
         return Ok(pinned(urls, &read_token(&token.to_string_lossy())?));
     }
-    match LoginFile::load()? {
-        Some(login) if login.has(&urls) => Ok(login.client_for_servers(urls)),
-        _ => {
+    match Contexts::load()?.for_servers(&urls) {
+        Some(login) => Ok(login.client_for_servers(urls)),
+        None => {
             Err(CommandError::new("no token for this cluster")
                 .hint("log in (icefield login URL), or set ICEFIELD_TOKEN"))
         }

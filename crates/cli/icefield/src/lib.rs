@@ -19,6 +19,7 @@ mod command_groups;
 mod commands;
 mod compose;
 pub mod connect;
+mod contexts;
 pub mod daemon;
 #[cfg(feature = "linux")]
 mod dev;
@@ -26,7 +27,6 @@ pub mod environment;
 mod event_filter;
 #[cfg(feature = "linux")]
 mod hardening;
-mod login_file;
 pub mod open_files;
 mod outage;
 pub mod output;

@@ -98,6 +98,7 @@ impl TestEnvironment {
         let mut command = Command::new(&self.program);
         command
             .env("ICEFIELD_HOME", self.path("home"))
+            .env_remove("ICEFIELD_CONTEXT")
             .env_remove("ICEFIELD_SERVER")
             .env_remove("ICEFIELD_TOKEN")
             .env_remove("ICEFIELD_JOIN_TOKEN")

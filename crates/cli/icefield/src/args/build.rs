@@ -12,7 +12,7 @@ use super::builders::BuildersArgs;
 use crate::args::ClusterArgs;
 use crate::build_view::BuildView;
 use crate::connect;
-use crate::login_file::LoginFile;
+use crate::contexts::Contexts;
 
 /// The options for Nix builds and container images.
 #[derive(Debug, Clone, Args)]
@@ -89,7 +89,7 @@ impl BuildArgs {
             logs,
             registry_mirror,
             pins: if pull { ImagePins::update() } else { ImagePins::default() },
-            private_files: LoginFile::path().into_iter().collect(),
+            private_files: Contexts::path().into_iter().collect(),
             ..BuildOptions::new(nix.config(), build_timeout)
         }
     }

@@ -13,14 +13,45 @@ pub(crate) mod time;
 use std::path::PathBuf;
 
 use clap::Args;
+use icefield_command::environment::variable;
 use icefield_spec::StackName;
 
-/// The option that names the cluster to talk to.
-#[derive(Debug, Clone, Args)]
+/// The options that name the cluster to talk to.
+#[derive(Debug, Clone, Default, Args)]
 pub struct ClusterArgs {
-    /// Server URL, repeatable [default: the local dev cluster, else the cluster you logged in to]
-    #[arg(long, global = true, env = "ICEFIELD_SERVER", value_delimiter = ',', value_name = "URL")]
+    /// The cluster, from `icefield context list`; with --on kubernetes, from the kubeconfig
+    #[arg(long, global = true, value_name = "NAME", display_order = 900)]
+    pub context: Option<String>,
+    /// Server URL, repeatable, instead of a context
+    #[arg(
+        long,
+        global = true,
+        env = "ICEFIELD_SERVER",
+        value_delimiter = ',',
+        value_name = "URL",
+        display_order = 901
+    )]
     pub server: Vec<String>,
+}
+
+impl ClusterArgs {
+    /// Returns the options that name these servers.
+    pub(crate) const fn of_servers(server: Vec<String>) -> Self {
+        Self { context: None, server }
+    }
+
+    /// Returns the context that the option or the environment names. The variable is not an alias of the option, because it must not
+    /// select a kubeconfig context.
+    pub(crate) fn context_name(&self) -> Option<String> {
+        let from_environment = || variable("ICEFIELD_CONTEXT").map(|name| name.to_string_lossy().into_owned());
+        self.context.clone().or_else(from_environment)
+    }
+
+    /// Returns the options as arguments for another process.
+    pub(crate) fn arguments(&self) -> impl Iterator<Item = String> {
+        let context = self.context.iter().map(|name| format!("--context={name}"));
+        context.chain(self.server.iter().map(|url| format!("--server={url}")))
+    }
 }
 
 /// A source file and the variables passed into it.

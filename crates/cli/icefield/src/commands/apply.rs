@@ -84,6 +84,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     };
     // The builds above may take minutes, and the plan must be as fresh as possible when it is confirmed.
     let client = connect::require(cluster)?;
+    // Also when there is nothing to write: "matches the file" is no less about one cluster.
+    connect::announce_target();
     connect::runtime()?.block_on(async {
         let part = request.stack_name().cloned();
         let scope =
@@ -237,6 +239,7 @@ fn failed(message: &str, failures: Vec<Failure>, on: Option<Platform>) -> Comman
 
 /// Prompts for confirmation; fails if stdin is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
+    connect::announce_target();
     if !std::io::stdin().is_terminal() {
         return Err(
             CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt")

@@ -10,6 +10,7 @@ pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod compile;
 pub(crate) mod completions;
+pub(crate) mod context;
 pub(crate) mod dashboard;
 #[cfg(feature = "linux")]
 pub(crate) mod dev;

@@ -72,6 +72,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         false if needs_cluster => Some(connect::require(cluster)?),
         false => connect::find(cluster)?,
     };
+    if !arguments.json.json {
+        connect::announce_target();
+    }
     let offline = client.is_none();
     let mut failure = None;
     let mut selection = None;

@@ -77,6 +77,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let registry = Registry::open()?;
     sweep(&registry, &Terminal);
     registry.add(layout.root())?;
+    registry.select(options.source.path(), &std::env::current_dir()?)?;
     // Single-threaded, because the parent-death signal fires when the spawning thread exits.
     let result = crate::connect::runtime()?.block_on(async {
         let (notes, noted) = mpsc::unbounded_channel();

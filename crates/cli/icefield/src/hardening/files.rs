@@ -150,7 +150,7 @@ mod tests {
             path
         };
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o711)).unwrap();
-        let login = set("cluster.json", 0o600);
+        let login = set("contexts.json", 0o600);
         set("identity.pem", 0o600);
         set("notes", 0o644);
         let token = format!("@{}", set("token", 0o600).display());
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(failed(&check(std::slice::from_ref(&program), &[], Some(&login))), [""; 0]);
 
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        set("cluster.json", 0o644);
+        set("contexts.json", 0o644);
         set("log-1", 0o640);
         set("admin-token", 0o600);
         set("token", 0o644);

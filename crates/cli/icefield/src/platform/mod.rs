@@ -63,8 +63,8 @@ pub struct OnArgs {
     /// Target a Kubernetes cluster (from your kubeconfig) or a Nomad cluster ($NOMAD_ADDR)
     #[arg(long, value_name = "PLATFORM", help_heading = HEADING)]
     pub on: Option<Platform>,
-    /// The kubeconfig context [default: the current one]
-    #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]
+    /// The kubeconfig context; the current one if `None`.
+    #[arg(from_global)]
     pub context: Option<String>,
     /// The platform's namespace for services without one [default: the cluster's name on Kubernetes]
     #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]

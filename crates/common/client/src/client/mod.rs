@@ -64,6 +64,8 @@ pub struct Client {
     token_expiry: Option<fn(Timestamp)>,
     /// True once `token_expiry` was called.
     expiry_reported: Arc<AtomicBool>,
+    /// Called before each request that may change something.
+    before_write: Option<fn()>,
 }
 
 impl Client {
@@ -100,6 +102,7 @@ impl Client {
             retry_for: Self::RESPONSE_TIMEOUT,
             token_expiry: None,
             expiry_reported: Arc::default(),
+            before_write: None,
         }
     }
 
@@ -149,6 +152,11 @@ impl Client {
     /// Calls `on_expiry` once with the expiry time if the token is about to expire.
     pub fn on_token_expiry(self, on_expiry: fn(Timestamp)) -> Self {
         Self { token_expiry: Some(on_expiry), ..self }
+    }
+
+    /// Calls `callback` before each request that changes the replicated state, or opens a session in a replica.
+    pub fn before_write(self, callback: fn()) -> Self {
+        Self { before_write: Some(callback), ..self }
     }
 
     /// Returns the index of the server that the next request goes to first.

@@ -41,6 +41,11 @@ impl Client {
         O: TypedOperation<Request: Serialize>,
     {
         let call = Call::new(operation, path, body)?;
+        if let Some(callback) = self.before_write
+            && (O::OPERATION.is_write || O::OPERATION.is_duplex)
+        {
+            callback();
+        }
         let stale = self.stale && O::OPERATION.allows_stale_reads();
         Ok(if stale { call.query("stale", true) } else { call })
     }

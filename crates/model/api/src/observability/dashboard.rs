@@ -102,6 +102,8 @@ pub struct CallerStatus {
     pub role: Role,
     /// The teams whose namespaces and environments the user may change; all if empty.
     pub namespaces: BTreeSet<Name>,
+    /// The cluster's name; absent until a file is applied.
+    pub cluster: Option<Name>,
 }
 
 /// Starlark files to evaluate.

@@ -114,7 +114,7 @@ fn propose_with_qaoa(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result
     let mut command = addon::command("quantum")?;
     command
         .arg("propose")
-        .args(cluster.server.iter().map(|url| format!("--server={url}")))
+        .args(cluster.arguments())
         .arg(format!("--seconds={}", arguments.seconds))
         .args(arguments.moves.map(|moves| format!("--moves={moves}")))
         .args(arguments.ahead.map(|ahead| format!("--ahead={ahead}")));

@@ -6,8 +6,8 @@ use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 
 use crate::args::{ClusterArgs, JsonArgs};
+use crate::contexts::Contexts;
 use crate::hardening::{ClusterFacts, Daemon, Finding, Outcome};
-use crate::login_file::LoginFile;
 use crate::{connect, hardening, output, render};
 
 /// Checks this machine and the cluster for insecure settings
@@ -36,7 +36,7 @@ enum SecurityCommand {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8, CommandError> {
     let SecurityCommand::Check { data, json } = &arguments.command;
     let (programs, hidden) = Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
-    let login = LoginFile::path().ok();
+    let login = Contexts::path().ok();
     let mut findings = hardening::check_files(&programs, data, login.as_deref());
     findings.extend(hardening::check_tools(&programs));
     findings.extend(hardening::Exposure::read(&programs).iter().flat_map(hardening::Exposure::check));

@@ -24,7 +24,7 @@ use crate::commands::apply::follow;
 use crate::commands::auth::token::new_token;
 use crate::commands::import;
 use crate::compose::Prerequisites;
-use crate::login_file::LoginFile;
+use crate::contexts::Contexts;
 use crate::render::LiveText;
 use crate::source::Source;
 use crate::{connect, output};
@@ -144,7 +144,8 @@ impl Hosting {
 
     /// Sets up the installed cluster, and prints the git remote. Keeps what an earlier run or an operator has set up.
     pub(super) fn establish(&self, installation: &Installation, facts: &HostFacts) -> Result<(), CommandError> {
-        let login = LoginFile::load()?.ok_or_else(|| {
+        let contexts = Contexts::load()?;
+        let login = contexts.for_servers(&installation.servers).ok_or_else(|| {
             CommandError::new("cannot set up the gateway without a login to the new cluster")
                 .hint("log in and repeat this command, or run it on the machine without --on")
         })?;

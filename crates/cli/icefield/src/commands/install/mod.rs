@@ -22,7 +22,6 @@ use super::apply::confirmed;
 use super::cluster::recovery_key;
 use super::login::log_in;
 use crate::args::ClusterArgs;
-use crate::login_file::LoginFile;
 use crate::{connect, output};
 
 /// The lifetime of a join token, which is used immediately.
@@ -159,7 +158,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
             return Ok(0);
         }
         if arguments.new_cluster {
-            take_admin_token(&shell, &installation)?;
+            take_admin_token(&shell, &installation, cluster)?;
         }
         return check_drivers(&shell, &installation).map(|()| 0);
     }
@@ -202,7 +201,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     }
     output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
     if arguments.new_cluster {
-        take_admin_token(&shell, &installation)?;
+        take_admin_token(&shell, &installation, cluster)?;
     }
     check_drivers(&shell, &installation)?;
     if let Some(hosting) = hosting {
@@ -501,15 +500,7 @@ impl InstallArgs {
     /// Returns the URLs of the servers of the machine's cluster.
     fn servers(&self, cluster: &ClusterArgs, address: IpAddr) -> Result<Vec<String>, CommandError> {
         let urls = if self.new_cluster {
-            let own = vec![format!("https://{}", SocketAddr::new(address, SERVER_PORT))];
-            if let Some(login) = LoginFile::load()?.filter(|login| !login.has(&own)) {
-                return Err(CommandError::new(format!(
-                    "you are logged in to the cluster at {}",
-                    login.servers.join(", ")
-                ))
-                .hint("set another ICEFIELD_HOME to keep a separate login for the new cluster"));
-            }
-            own
+            vec![format!("https://{}", SocketAddr::new(address, SERVER_PORT))]
         } else if self.token.is_some() {
             connect::server_urls(&cluster.server)?
         } else {
@@ -585,14 +576,14 @@ fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinTo
 }
 
 /// Logs in with the first admin's token, and deletes it from the machine.
-fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), CommandError> {
+fn take_admin_token(shell: &Shell, installation: &Installation, cluster: &ClusterArgs) -> Result<(), CommandError> {
     let file = format!("{SERVER_DATA}/admin-token");
     let token = shell.run(&format!("[ ! -e {file} ] || cat {file}"))?;
     if token.is_empty() {
         return Ok(());
     }
     // A small machine is busy just now, with the start of its agent.
-    let attempt = || log_in(installation.servers.clone(), &token);
+    let attempt = || log_in(installation.servers.clone(), &token, cluster.context_name());
     if let Err(error) = attempt().or_else(|_| attempt()) {
         output::print_to_stderr(&error.text());
         let server = SocketAddr::new(installation.address, SERVER_PORT);

@@ -10,7 +10,7 @@ use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_pki::Fingerprint;
 
-use crate::login_file::LoginFile;
+use crate::contexts::Login;
 use crate::{connect, output, render};
 
 const MAX_ID_TOKEN_SIZE: u64 = 64 << 10;
@@ -49,9 +49,10 @@ impl SsoLoginArgs {
 pub(super) fn run(
     arguments: &SsoLoginArgs,
     mut urls: Vec<String>,
-    last: Option<LoginFile>,
+    last: Option<&Login>,
+    context: Option<String>,
 ) -> Result<(), CommandError> {
-    if let Some(last) = &last
+    if let Some(last) = last
         && urls.is_empty()
     {
         urls.clone_from(&last.servers);
@@ -80,7 +81,7 @@ pub(super) fn run(
     if arguments.print_token {
         return output::line(token);
     }
-    super::log_in(urls, token)
+    super::log_in(urls, token, context)
 }
 
 async fn open_session(client: &Client, arguments: &SsoLoginArgs) -> Result<SessionToken, CommandError> {

@@ -103,7 +103,7 @@ pub(super) fn stop(name: &Name) -> Result<(), CommandError> {
 pub(super) fn start(name: &Name) -> Result<(), CommandError> {
     let _lock = Site::lock()?;
     let machine = Site::require()?.machine(name)?;
-    let site = site::start(&ClusterArgs { server: Vec::new() })?;
+    let site = site::start(&ClusterArgs::default())?;
     if machine.process().pid().is_some() {
         output::line(&format!("{name} is already running"))
     } else {

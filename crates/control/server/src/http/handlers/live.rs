@@ -220,13 +220,13 @@ pub(crate) async fn node_replicas(
 }
 
 /// Returns the caller's name and permissions.
-pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, ApiError> {
-    Ok(Json(match sender.caller {
-        Caller::User { name, role, .. } => {
-            CallerStatus { name: Some(name), role, namespaces: sender.author.namespaces }
-        }
-        _ => CallerStatus { name: None, role: Role::Admin, namespaces: sender.author.namespaces },
-    }))
+pub(crate) async fn caller(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<CallerStatus>, ApiError> {
+    let cluster = app.state().await?.spec.as_ref().map(|spec| spec.cluster.clone());
+    let (name, role) = match sender.caller {
+        Caller::User { name, role, .. } => (Some(name), role),
+        _ => (None, Role::Admin),
+    };
+    Ok(Json(CallerStatus { name, role, namespaces: sender.author.namespaces, cluster }))
 }
 
 /// Evaluates Starlark files.
