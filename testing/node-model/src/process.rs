@@ -126,7 +126,10 @@ impl Process {
     }
 
     fn crashes(&self) -> bool {
-        self.is("crash") || self.is("late") && self.restarts < 3 || self.is("repaired") && self.incarnation.restart == 0
+        self.is("crash")
+            || self.is("late") && self.restarts < 3
+            || self.is("patient") && self.restarts < 6
+            || self.is("repaired") && self.incarnation.restart == 0
     }
 
     fn is(&self, ending: &str) -> bool {

@@ -326,6 +326,7 @@ impl Host {
                 message: None,
                 oom_kills: 0,
                 crash_loop: false,
+                cannot_start: false,
                 active,
                 oversized_volume: None,
                 needs_reload: false,

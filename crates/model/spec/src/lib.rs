@@ -119,7 +119,7 @@ pub use workload::unit::Unit;
 pub use workload::update::{Share, Strategy, Update, Wait};
 pub use workload::variables::{
     InvalidReference, Piece, ReplicaContext, credential_name, expand, expand_all, file_variable, is_env_name,
-    is_shell_name, pieces, references, replica_variables,
+    is_shell_name, pieces, port_variable, references, replica_variables,
 };
 pub use workload::volume::{NamedVolume, Volume, VolumeSource};
 pub use workload::volume_key::volume_key;

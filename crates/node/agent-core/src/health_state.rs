@@ -113,6 +113,8 @@ pub(crate) struct HealthState {
     last_failure: Option<String>,
     /// True after too many failures, or after the grace period, until the check passes.
     failed: bool,
+    /// True if a check has failed after [`Self::ORDINARY_START`].
+    is_slow: bool,
 }
 
 impl HealthState {
@@ -121,6 +123,8 @@ impl HealthState {
     const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
     /// The lower maximum for probes that start no process. Requests may be waiting for the replica.
     const MAX_NETWORK_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+    /// The time that a program may take to start without anyone wondering why.
+    const ORDINARY_START: Duration = Duration::from_secs(3);
 
     fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
         Self {
@@ -133,6 +137,7 @@ impl HealthState {
             last_check: now,
             last_failure: None,
             failed: false,
+            is_slow: false,
         }
     }
 
@@ -160,6 +165,12 @@ impl HealthState {
     /// Returns the message of the last check, if that failed.
     pub(crate) fn message(&self) -> Option<&str> {
         self.last_failure.as_deref()
+    }
+
+    /// Like [`Self::message`], but not in the first seconds of a start. Nearly every program fails its first checks, and users would take
+    /// that for an error.
+    pub(crate) fn complaint(&self) -> Option<&str> {
+        self.message().filter(|_| self.was_healthy || self.failed || self.is_slow)
     }
 
     /// Returns the time of the next check. Without a health check, the time at which the process counts as healthy.
@@ -211,6 +222,7 @@ impl HealthState {
                 if self.failed {
                     self.healthy_since = None;
                 }
+                self.is_slow = self.age(now) >= Self::ORDINARY_START;
                 self.last_failure = Some(message);
             }
         }

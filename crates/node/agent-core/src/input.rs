@@ -43,6 +43,8 @@ pub enum Event {
     Started { pid: u32 },
     /// No process could be started. `retry` is true if a later attempt may work.
     NotStarted { message: String, retry: bool },
+    /// The program is missing, or is not executable. Attempts go on, because someone may install it.
+    Unexecutable { message: String },
     /// Its process and all descendants have exited.
     Exited { exit_reason: String, exit: Exit },
     /// A health check has completed.

@@ -184,6 +184,7 @@ impl NodeState {
                 since: Millis::default(),
                 restarts: replica.restarts,
                 crash_loop: replica.is_crash_looping(),
+                cannot_start: replica.cannot_start,
                 active: replica.is_active(),
                 oversized_volume: None,
                 unit_failures: None,

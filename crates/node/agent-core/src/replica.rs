@@ -31,6 +31,8 @@ pub(crate) struct Replica {
     pub(crate) waiting_for: Option<Incarnation>,
     /// True if a file with `reload = restart()` has changed since the process started.
     pub(crate) needs_reload: bool,
+    /// See [`icefield_api::ReplicaReport::cannot_start`].
+    pub(crate) cannot_start: bool,
     /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
     /// The drain period: the time that the process keeps running after its removal from service discovery.
@@ -97,6 +99,7 @@ impl Replica {
             restarts: 0,
             waiting_for: None,
             needs_reload: false,
+            cannot_start: false,
             grace: Unit::default_stop_grace(),
             drain: Millis::new(0),
             drained_at: None,
@@ -258,7 +261,7 @@ impl Replica {
         let ended = self.last_exit.as_deref();
         match &self.phase {
             Phase::Up { checks, .. } => {
-                let failing = checks.readiness.message().or(checks.liveness.message());
+                let failing = checks.readiness.complaint().or(checks.liveness.complaint());
                 failing
                     .map(str::to_owned)
                     .or_else(|| ended.map(|exit_reason| format!("restarted after: {exit_reason}")))
@@ -313,6 +316,7 @@ impl Replica {
         self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
         self.needs_reload = false;
+        self.cannot_start = false;
         self.exited_cleanly = false;
         self.phase = Phase::Starting { retry_cancel_at: None };
     }
@@ -361,12 +365,17 @@ impl Replica {
             (Event::Started { pid }, Phase::Starting { .. }) => {
                 self.phase = Phase::Up { pid, checks: Checks::new(now, Duration::ZERO, false).into() };
             }
-            (Event::NotStarted { .. }, Phase::Starting { retry_cancel_at: Some(_) }) => {
+            (Event::NotStarted { .. } | Event::Unexecutable { .. }, Phase::Starting { retry_cancel_at: Some(_) }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
             (Event::NotStarted { message, retry: false }, Phase::Starting { .. }) => {
                 self.phase = Phase::Down { due: None, failed: true };
                 self.last_exit = Some(message);
+                self.cannot_start = true;
+            }
+            (Event::Unexecutable { message }, Phase::Starting { .. }) => {
+                self.fail(message, false, now);
+                self.cannot_start = true;
             }
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
@@ -408,7 +417,7 @@ impl Replica {
     /// have run briefly.
     fn finish_job(&mut self, event: &Event) -> bool {
         let (exit_reason, exit) = match (event, &self.phase) {
-            (Event::NotStarted { message, .. }, Phase::Starting { .. }) => {
+            (Event::NotStarted { message, .. } | Event::Unexecutable { message }, Phase::Starting { .. }) => {
                 (message, Exit { code: None, took: Millis::default() })
             }
             (Event::Exited { exit_reason, exit }, Phase::Up { .. } | Phase::Stopping { .. }) => (exit_reason, *exit),

@@ -307,6 +307,7 @@ impl Agent {
             message: None,
             oom_kills: 0,
             crash_loop: false,
+            cannot_start: false,
             active: None,
             oversized_volume: None,
             needs_reload: false,

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
@@ -9,8 +10,8 @@ use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
 use icefield_command::format::shortened;
-use icefield_command::paint::style;
-use icefield_command::rollout::{FailedObject, Failure, Progress, RolloutScope, RolloutWatch, progress};
+use icefield_command::paint::{one_line, style};
+use icefield_command::rollout::{FailedObject, Failure, LogSource, Progress, RolloutScope, RolloutWatch, progress};
 use icefield_spec::{Millis, Revision};
 
 use crate::args::ClusterArgs;
@@ -221,14 +222,16 @@ fn failed(message: &str, failures: Vec<Failure>, on: Option<Platform>) -> Comman
         FailedObject::Service(name) | FailedObject::Job(name) if let Some(platform) = on => {
             format!("retry with `icefield rollout retry {name} --on {}`", platform.name())
         }
-        FailedObject::Base(base) => format!(
-            "see `icefield node history NODE` for each node's result; retry with `icefield rollout retry base/{base}`"
-        ),
+        FailedObject::Base(base) => {
+            format!("see `icefield rollout history base/{base}`; retry with `icefield rollout retry base/{base}`")
+        }
         FailedObject::Job(job) => {
-            format!("see `icefield logs {job}/N` for an attempt's output; rerun with `icefield job run {job}`")
+            format!("see `icefield logs {job}` for its output; rerun with `icefield job run {job}`")
         }
         FailedObject::Service(name) => {
-            format!("see `icefield logs {name}/N` for a replica's output; retry with `icefield rollout retry {name}`")
+            format!(
+                "see `icefield describe {name}` and `icefield logs {name}`; retry with `icefield rollout retry {name}`"
+            )
         }
     });
     let error = shortened(Failure::lines(failures))
@@ -261,10 +264,21 @@ pub(crate) async fn follow(
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
     let mut watch = RolloutWatch::new(client, scope, *revision);
+    let mut tails = BTreeMap::new();
     let next = async |patience| {
         let Some((status, progress)) = watch.next(patience).await? else { return Ok(None) };
-        let table =
+        let has_failed = matches!(progress, Progress::Failed(_));
+        for source in LogSource::of_failures(&status, has_failed) {
+            if tails.len() < LogSource::MAX_SHOWN && !tails.contains_key(&source.name) {
+                tails.insert(source.name.clone(), source.tail(client).await);
+            }
+        }
+        let mut table =
             if matches!(progress, Progress::Waiting(_)) { String::new() } else { render::services(&status.services) };
+        // A replica that crashed until its database was up is no error.
+        if has_failed {
+            table.extend(tails.values().flatten().map(|line| one_line(line.clone()) + "\n"));
+        }
         Ok(Some(ProgressView { progress, table }))
     };
     follow_progress(None, ROLLOUT_COMPLETE, limit, live, next).await

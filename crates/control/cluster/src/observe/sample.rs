@@ -30,6 +30,7 @@ pub(crate) fn report(text: &str, version: &str, state: ReplicaState, since: u64)
         message: None,
         oom_kills: 0,
         crash_loop: false,
+        cannot_start: false,
         active: None,
         oversized_volume: None,
         needs_reload: false,

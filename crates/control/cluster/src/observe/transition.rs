@@ -49,6 +49,7 @@ mod tests {
             message: message.map(Into::into),
             oom_kills: 0,
             crash_loop: false,
+            cannot_start: false,
             active: None,
             oversized_volume: None,
             needs_reload: false,

@@ -97,6 +97,20 @@ fn a_version_that_crashes_until_its_database_is_there_has_not_failed() {
 }
 
 #[test]
+fn a_crash_loop_is_tolerated_only_while_another_service_starts() {
+    for (has_database, expected) in [(false, RolloutState::RolledBack), (true, RolloutState::Done)] {
+        let mut next = web(3, "v2-patient", 1);
+        next.services.get_mut("web").unwrap().update.deadline = icefield_spec::Millis::new(120_000);
+        if has_database {
+            next.services.insert("db".parse().unwrap(), web(3, "v1", 1).services["web"].clone());
+        }
+        let mut world = World::settled(&web(3, "v1", 1));
+        world.apply(&next);
+        world.until(25_000, |world| world.rollout() == expected);
+    }
+}
+
+#[test]
 fn a_version_has_failed_when_it_is_not_restarted_any_more() {
     let mut next = web(3, "v2-crash", 4);
     next.services.get_mut("web").unwrap().unit.restart.attempts = Some(1);

@@ -9,13 +9,12 @@ use icefield_api::{
 };
 use icefield_build::apply::{ApplyOptions, apply};
 use icefield_build::redact;
-use icefield_client::LogRequest;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
 use icefield_command::exit_code::FAILED;
 use icefield_command::format::shortened;
-use icefield_command::rollout::{Progress, RolloutScope, RolloutWatch, Unfinished, service_progress, websites};
-use icefield_spec::{Name, ReplicaIndex, Revision, ServiceName, Spec, Unit};
+use icefield_command::rollout::{LogSource, Progress, RolloutScope, RolloutWatch, websites};
+use icefield_spec::{Name, Revision, ServiceName, Spec, Unit};
 
 use super::urls::UrlReport;
 use super::{Pipeline, open_packages};
@@ -24,10 +23,6 @@ use super::{Pipeline, open_packages};
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The interval of progress lines. A replica passes through most of its states too quickly for them to be of interest.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// The number of trailing log lines shown for a failed replica.
-const LOG_LINES: u32 = 15;
-/// The maximum number of services and jobs whose logs are shown.
-const MAX_LOGS_SHOWN: usize = 3;
 
 /// The options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
@@ -179,9 +174,9 @@ impl Pipeline<'_> {
         if !failures.is_empty() {
             let failed =
                 status.services.iter().filter(|service| failures.iter().any(|(name, _)| *name == service.name));
-            for service in failed.take(MAX_LOGS_SHOWN) {
+            for service in failed.take(LogSource::MAX_SHOWN) {
                 if let Some(replica) = service.replicas.first() {
-                    self.show_log(&service.name, replica.index, None).await;
+                    self.show_log(&LogSource { name: service.name.clone(), index: replica.index, node: None }).await;
                 }
             }
             let error = CommandError::new("the release does not serve its URL").code(FAILED);
@@ -210,48 +205,22 @@ impl Pipeline<'_> {
         has_promoted
     }
 
-    /// Shows the log tail of new replicas that crashed, and of other failures if the rollout `has_failed`. Each service is shown once, and
-    /// added to `shown`. Crashes are shown immediately, because the rollout may take minutes to fail and the log may be gone by then.
+    /// Shows the logs of failures. Each service is shown once, and added to `shown`.
     async fn show_logs(&self, status: &Status, has_failed: bool, shown: &mut BTreeSet<ServiceName>) {
-        let replicas = status.services.iter().filter_map(|service| {
-            let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Progressing);
-            let crashed = service.replicas.iter().find(|replica| {
-                let is_new = is_rolling && replica.revision == Some(service.revision);
-                is_new && matches!(replica.state, ReplicaState::Failed | ReplicaState::CrashLoop)
-            });
-            let is_failed = has_failed && matches!(service_progress(service, 0), Some(Unfinished::Failed(_)));
-            let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
-            let replica = if is_failed { crashed.or(worst) } else { crashed };
-            Some((&service.name, replica?.index, None))
-        });
-        let jobs = status.jobs.iter().filter(|job| has_failed && !job.succeeded).filter_map(|job| {
-            let attempt = job.last.as_ref()?.attempts.last()?;
-            Some((&job.name, attempt.index, attempt.node.clone()))
-        });
-        for (name, index, node) in replicas.chain(jobs) {
-            if shown.len() < MAX_LOGS_SHOWN && shown.insert(name.clone()) {
-                self.show_log(name, index, node).await;
+        for source in LogSource::of_failures(status, has_failed).collect::<Vec<_>>() {
+            if shown.len() < LogSource::MAX_SHOWN && shown.insert(source.name.clone()) {
+                self.show_log(&source).await;
             }
         }
     }
 
-    async fn show_log(&self, name: &ServiceName, index: ReplicaIndex, node: Option<Name>) {
-        let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };
-        let read = async {
-            // A program that fails often prints its settings, and the output of a push often ends up in the log of a CI job.
-            let namespace = name.namespace().and_then(|namespace| Name::new(namespace).ok());
-            let secrets = self.secrets(namespace, |secret| secret.services.contains(name)).await.ok()?;
-            let mut log = self.client.logs(name, index, &request).await.ok()?;
-            while let Some(piece) = log.next().await.ok()? {
-                for line in piece.lines {
-                    let text = redact(String::from_utf8_lossy(&line.text).into_owned(), &secrets);
-                    (self.notify)(&format!("{name}/{index}> {text}"));
-                }
-            }
-            Some(())
+    async fn show_log(&self, source: &LogSource) {
+        // A program that fails often prints its settings, and the output of a push often ends up in the log of a CI job.
+        let namespace = source.name.namespace().and_then(|namespace| Name::new(namespace).ok());
+        let Ok(secrets) = self.secrets(namespace, |secret| secret.services.contains(&source.name)).await else {
+            return;
         };
-        // Best effort: logs do not affect the rollout's result.
-        let _ = tokio::time::timeout(Duration::from_secs(5), read).await;
+        source.tail(self.client).await.into_iter().for_each(|line| (self.notify)(&redact(line, &secrets)));
     }
 }
 

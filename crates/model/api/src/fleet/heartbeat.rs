@@ -269,6 +269,9 @@ pub struct ReplicaReport {
     /// True if it is in a crash loop. [`Self::state`] is then that of its current process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
+    /// True if its last start failed for a reason that only a change of the service or the node removes, such as a missing executable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_start: bool,
     /// True if it passes its unit's `active` check, and false for a standby. Absent without such a check, or until its result is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<bool>,

@@ -28,7 +28,7 @@ pub(crate) static EXEC: Function = Function {
         example: "exec([\"python3\", \"-m\", \"http.server\", \"$PORT_HTTP\"])",
     },
     call: |call| {
-        let command = call.field("command", command);
+        let command = call.field("command", host_command);
         let package = call.field("package", package::package);
         let command = call.if_valid(command);
         Outcome::component(command.map(|command| {
@@ -116,6 +116,19 @@ pub(super) fn command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
         return arg.reject("a command is a list: the program and its arguments", help);
     }
     arg.items(|item| item.text())
+}
+
+/// Reads the command of a host process. Unlike a container's, its first word is always the program.
+fn host_command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
+    let command = command(arg)?;
+    let Some((program, arguments)) = command.split_first() else { return Some(command) };
+    // A path may have spaces.
+    if program.trim().split_once(' ').is_some_and(|(first, _)| !first.contains('/')) {
+        let words: Vec<String> = program.split_whitespace().map(str::to_owned).chain(arguments.to_vec()).collect();
+        let help = format!("write {}; commands are not run through a shell", format_list(&words));
+        return arg.reject(format!("the program's name {program:?} has a space"), help);
+    }
+    Some(command)
 }
 
 /// Returns the words of a command that is written as plain text, or as a plain list where exec() is needed.

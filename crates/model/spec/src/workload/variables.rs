@@ -79,7 +79,7 @@ pub fn is_shell_name(name: &str) -> bool {
 }
 
 /// Returns the name of the variable for a port: `PORT_HTTP` for `http`, `PORT_RAFT_RPC` for `raft-rpc`.
-fn port_variable(port: &Name) -> String {
+pub fn port_variable(port: &Name) -> String {
     format!("PORT_{}", port.to_env_name())
 }
 

@@ -116,7 +116,7 @@ fn checks_run_often_at_startup_and_then_at_their_interval() {
     }
     assert_eq!(asked[..6], [20, 40, 60, 80, 100, 120]);
     assert!(asked.len() < 26 && asked.windows(2).all(|pair| pair[1] - pair[0] <= 70), "{asked:?}");
-    assert_eq!(world.report(), "running 0: no answer");
+    assert_eq!(world.report(), "running 0", "an ordinary start shows no error");
     world.on_event("web/0", good());
     assert_eq!(world.report(), "healthy 0");
     assert!(!asked.last().unwrap().is_multiple_of(1_000));
@@ -224,6 +224,20 @@ fn only_retryable_start_errors_are_retried() {
     assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such driver", None));
     world.plan = Some(node_config(&[("web/0", &unit(2, None))]));
     assert_eq!(world.reconcile(), ["start web/0"], "something else is wanted");
+}
+
+#[test]
+fn a_missing_executable_is_reported_as_hopeless_and_tried_again() {
+    let mut world = World::new(node_config(&[("web/0", &unit(1, None))]));
+    let cannot_start = |world: &mut World| world.state.report(world.now)[0].1.cannot_start;
+    assert_eq!(world.reconcile(), ["start web/0"]);
+    world.on_event("web/0", Event::NotStarted { message: "its volume is not ready".into(), retry: true });
+    assert!(!cannot_start(&mut world));
+    assert_eq!(world.at(100), ["start web/0"]);
+    world.on_event("web/0", Event::Unexecutable { message: "executable not found".into() });
+    assert!(cannot_start(&mut world));
+    assert_eq!(world.at(300), ["start web/0"]);
+    assert!(!cannot_start(&mut world));
 }
 
 #[test]

@@ -63,7 +63,7 @@ impl AgentLoop {
     }
 
     pub(super) fn on_not_started(&mut self, id: &ReplicaId, error: StartError) {
-        let StartError { message, retry, used_port } = error;
+        let StartError { message, retry, used_port, is_unexecutable } = error;
         tracing::warn!(replica = %id, "failed to start: {message}");
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.
@@ -72,7 +72,9 @@ impl AgentLoop {
                 self.foreign_ports.add(port, self.now());
             }
         }
-        self.state.on_event(id, Event::NotStarted { message, retry }, self.now());
+        let event =
+            if is_unexecutable { Event::Unexecutable { message } } else { Event::NotStarted { message, retry } };
+        self.state.on_event(id, event, self.now());
     }
 
     /// True if a port that `id` needs is a dynamic one, and no other replica on this node has it. A replica that is being stopped

@@ -288,6 +288,8 @@ impl Runs {
         let mut unit_failures = run.unit_failures.clone();
         let ports = spec.sandbox_tcp_ports();
         let inspected = (kind == CheckKind::Readiness && !ports.is_empty() && !is_nixos).then(|| run.dirs.clone());
+        let host_process = run.process.clone().filter(|_| spec.sandbox.is_none() && !is_healthy);
+        let host_listeners = Arc::clone(&run.host_listeners);
         let permit = self.gate.enter_for(spec, Activity::Check);
         tasks.spawn(async move {
             let _permit = permit.await;
@@ -322,6 +324,11 @@ impl Runs {
             {
                 has_no_listener = listeners.is_empty();
                 explain_listeners(reason, &listeners, &ports);
+            }
+            if let (Some(process), Some(port), CheckResult::Failed(reason)) =
+                (host_process, health.probe.port(), &mut result)
+            {
+                host_listeners.explain(reason, process, &replica.spec, port).await;
             }
             AgentEvent::HealthChecked(HealthCheckEvent {
                 has_no_listener,

@@ -4,6 +4,7 @@ mod body;
 mod exec;
 mod failure;
 mod grpc;
+mod host_listeners;
 mod http;
 mod target;
 mod tls;
@@ -17,6 +18,7 @@ use icefield_spec::{Health, Probe};
 use tokio::time::timeout;
 
 use self::failure::CheckFailure;
+pub(crate) use self::host_listeners::HostListeners;
 pub(crate) use self::target::Target;
 pub(crate) use self::tls::verified;
 use icefield_agent_core::CheckResult;

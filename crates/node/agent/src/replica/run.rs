@@ -17,6 +17,7 @@ use icefield_spec::Revision;
 use rustix::process::{Pid, Signal};
 
 use crate::files::TemplateRevision;
+use crate::probe::HostListeners;
 
 /// One execution of a replica, from its start to its exit.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub(crate) struct Run {
     /// The units that did not work at the last readiness check, if it is a NixOS container.
     pub(crate) unit_failures: Option<Box<icefield_api::UnitFailures>>,
     pub(crate) startup: Startup,
+    pub(crate) host_listeners: Arc<HostListeners>,
 }
 
 /// The progress of a container until it listens on a port. Before that, it may be migrating its data, and must not be given up.
@@ -118,7 +120,7 @@ impl Run {
         self.live_secrets.offered = self.rendered_secrets();
     }
 
-    pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
+    pub(crate) fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
         let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
         Self {
             spec,
@@ -130,6 +132,7 @@ impl Run {
             kill_attempts: 0,
             oom_kills,
             unit_failures: None,
+            host_listeners: Arc::new(HostListeners::new()),
             startup: Startup::Unknown,
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn program(
     }
     let name = arguments.first().ok_or_else(|| StartError::permanent("the command is empty"))?;
     let path = environment.get("PATH").map_or("", String::as_str);
-    let program = find_executable(name, path, &directory).map_err(StartError::retryable)?;
+    let program = find_executable(name, path, &directory).map_err(StartError::unexecutable)?;
     Ok(ProgramSpec { program, arguments, environment, directory })
 }
 

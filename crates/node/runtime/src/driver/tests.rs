@@ -71,7 +71,10 @@ fn a_command_is_expanded_and_found() {
 
 #[test]
 fn start_errors_name_the_cause() {
-    assert_eq!(exec(&["python4"]).unwrap_err(), StartError::retryable("python4: executable not found in PATH (/bin)"));
+    assert_eq!(
+        exec(&["python4"]).unwrap_err(),
+        StartError::unexecutable("python4: executable not found in PATH (/bin)")
+    );
     assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), StartError::permanent("invalid command: unknown variable $NOPE"));
     let mut bare = host(Path::new("/nowhere"));
     bare.tool_path = "/nowhere".into();

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod identity;
+mod listeners;
 mod lock;
 mod pidfd;
 mod signal;

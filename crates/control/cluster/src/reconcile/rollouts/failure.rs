@@ -1,5 +1,5 @@
 use icefield_api::{ReplicaState, RolloutPhase, RolloutState};
-use icefield_spec::{Millis, ReplicaIndex, Timestamp};
+use icefield_spec::{Millis, ReplicaIndex, ServiceName, Timestamp};
 
 use super::view::RolloutView;
 use crate::reconcile::awaits_driver;
@@ -7,6 +7,9 @@ use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// The number of crashes tolerated while a new replica's dependencies come up.
 const MAX_CRASHES: u32 = 3;
+
+/// The number of crashes tolerated if nothing else is starting. With the default backoff, they take less than two seconds.
+const MAX_LONE_CRASHES: u32 = 5;
 
 /// The divisor of the step deadline that gives the crash loop grace period.
 const CRASH_GRACE_DIVISOR: u64 = 4;
@@ -60,8 +63,8 @@ impl RolloutView<'_> {
             return None;
         }
         if advanced && self.record.rollout.state == RolloutState::Progressing {
-            let early =
-                self.missing_driver(replica).or_else(|| self.crashes(replica)).or_else(|| self.failed_units(replica));
+            let early = self.missing_driver(replica).or_else(|| self.cannot_start(replica));
+            let early = early.or_else(|| self.crashes(replica)).or_else(|| self.failed_units(replica));
             if early.is_some() {
                 return early;
             }
@@ -81,13 +84,42 @@ impl RolloutView<'_> {
         (!has).then(|| format!("{} cannot start on {node}: its agent has no driver for {kind}", replica.id))
     }
 
+    /// Returns the reason if the agent cannot start a new revision, and waiting would not help.
+    fn cannot_start(&self, replica: &ReplicaView<'_>) -> Option<String> {
+        let report = replica.report.filter(|report| report.cannot_start && !self.is_retried(replica))?;
+        // The same apply may install the program with the node's system.
+        if self.state.bases.values().any(|base| base.rollout.state == RolloutState::Progressing) {
+            return None;
+        }
+        let because = report.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+        Some(format!("{} cannot start on {}{because}", replica.id, replica.assignment?.node))
+    }
+
+    /// Returns true if the rollout is a retry, and `replica` is from before it.
+    fn is_retried(&self, replica: &ReplicaView<'_>) -> bool {
+        self.record.rollout.from.is_none() && self.decided(replica) < self.record.rollout.started
+    }
+
+    /// Returns true if another service of the namespace is rolling out, or has been within `time`. A service can depend on it without
+    /// saying so, and a database without a health check counts as ready long before it is.
+    fn has_starting_neighbour(&self, time: Millis) -> bool {
+        let is_used = |name: &ServiceName| {
+            name.namespace() == self.name.namespace()
+                || self.service.unit.peers().iter().any(|peer| peer.literal().name() == name.name())
+        };
+        self.state.services.iter().any(|(name, record)| {
+            let is_recent =
+                record.rollout.state == RolloutState::Progressing || self.now - record.rollout.stepped < time;
+            name != self.name && is_recent && is_used(name)
+        })
+    }
+
     /// Returns the reason if systemd has given up on a unit of a new revision. Waiting would not help.
     fn failed_units(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let units = replica.unit_failures().filter(|units| !units.failed.is_empty())?;
-        let is_retried = self.record.rollout.from.is_none() && self.decided(replica) < self.record.rollout.started;
         let is_untried = self.record.good != Some(self.record.target);
         let node = &replica.assignment?.node;
-        (is_untried && !is_retried).then(|| format!("{} on {node} has {units}", replica.id))
+        (is_untried && !self.is_retried(replica)).then(|| format!("{} on {node} has {units}", replica.id))
     }
 
     /// Returns the reason if `replica` has taken longer than one step may take.
@@ -185,20 +217,20 @@ impl RolloutView<'_> {
         self.state.placed.decision(&replica.id).map_or(Timestamp::EPOCH, |decision| decision.at)
     }
 
-    /// Returns the reason if `replica` has exceeded its restart policy, or has been in a crash loop for a fraction of the step's deadline.
-    /// A process that exits because its database is not up yet has not failed. A retry ignores earlier crashes: such replicas get the full
-    /// deadline.
+    /// Returns the reason if `replica` has exceeded its restart policy, or is in a crash loop. A process that exits because its database is
+    /// not up yet has not failed, so it gets a fraction of the step's deadline while other services start. A retry ignores earlier crashes:
+    /// such replicas get the full deadline.
     fn crashes(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let assignment = replica.assignment?;
         let report = replica.report?;
-        let is_retried = self.record.rollout.from.is_none() && self.decided(replica) < self.record.rollout.started;
-        if report.state != ReplicaState::Failed || is_retried {
+        if report.state != ReplicaState::Failed || self.is_retried(replica) {
             return None;
         }
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
-        let had_its_chance = report.restarts >= MAX_CRASHES
-            && self.time_since(self.started(replica)) >= self.service.update.deadline / CRASH_GRACE_DIVISOR;
+        let grace = self.service.update.deadline / CRASH_GRACE_DIVISOR;
+        let had_its_chance = report.restarts >= MAX_CRASHES && self.time_since(self.started(replica)) >= grace
+            || report.restarts >= MAX_LONE_CRASHES && !self.has_starting_neighbour(grace);
         if !had_its_chance && !policy.is_exhausted(report.restarts) {
             return None;
         }

@@ -39,7 +39,7 @@ pub enum RestartRejection {
     /// The last rollout has failed and was not undone.
     #[error(
         "the last rollout of {service} has failed; `icefield rollout retry {service}` tries it again, \
-         `icefield service restart {service}/N` restarts one replica at once"
+         `icefield service restart {service}/0` restarts one replica at once"
     )]
     RolloutFailed {
         /// The service that could not be restarted.
@@ -48,7 +48,7 @@ pub enum RestartRejection {
     /// A rollout is paused.
     #[error(
         "a rollout of {service} is paused; `icefield rollout resume {service}` continues it, \
-         `icefield service restart {service}/N` restarts one replica at once"
+         `icefield service restart {service}/0` restarts one replica at once"
     )]
     RolloutPaused {
         /// The service that could not be restarted.
@@ -56,7 +56,7 @@ pub enum RestartRejection {
     },
     /// A rollout is baking or awaiting promotion.
     #[error(
-        "a rollout of {service} is baking or awaiting promotion; `icefield service restart {service}/N` restarts one replica at once"
+        "a rollout of {service} is baking or awaiting promotion; `icefield service restart {service}/0` restarts one replica at once"
     )]
     RolloutHeld {
         /// The service that could not be restarted.
@@ -64,7 +64,7 @@ pub enum RestartRejection {
     },
     /// A rollout is replacing the replicas anyway.
     #[error(
-        "a rollout of {service} is in progress and replaces its replicas anyway; `icefield service restart {service}/N` restarts \
+        "a rollout of {service} is in progress and replaces its replicas anyway; `icefield service restart {service}/0` restarts \
          one replica at once"
     )]
     RollingOut {
