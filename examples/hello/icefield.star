@@ -8,8 +8,8 @@ for zone in ["a", "b", "c"]:
 
 service(
     "web",
-    # $PORT_HTTP and $ICEFIELD_ADDRESS are set per replica.
-    run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "--directory", "site", "$PORT_HTTP"]),
+    # The nodes get a copy of site/, where the program starts. $PORT_HTTP and $ICEFIELD_ADDRESS are set per replica.
+    run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = directory("site")),
     replicas = var("replicas", default = 4),
     cpu = "250m",
     memory = "64MiB",

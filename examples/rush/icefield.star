@@ -12,7 +12,7 @@ def shop(name, learn):
     service(
         name,
         # It takes five seconds to start, and rejects requests above ten per second.
-        run = exec(["python3", "shop.py", "5"]),
+        run = exec(["python3", "shop.py", "5"], package = directory(".")),
         replicas = auto(min = 2, max = 12, target = {"requests": 7}, scale_down_delay = "8s", day = "%ds" % day, learn = learn),
         cpu = "100m",
         memory = "64MiB",
@@ -24,4 +24,9 @@ def shop(name, learn):
 shop("web", learn = True)
 shop("plain", learn = False)
 
-service("visitors", run = exec(["python3", "visitors.py", str(day), "web", "plain"]), uses = ["web", "plain"], cpu = "500m")
+service(
+    "visitors",
+    run = exec(["python3", "visitors.py", str(day), "web", "plain"], package = directory(".")),
+    uses = ["web", "plain"],
+    cpu = "500m",
+)

@@ -3,7 +3,7 @@
 def python(program):
     """Runs PROGRAM.py: with the machine's Python, or on Kubernetes and Nomad in a container."""
     if var("platform", default = "icefield") == "icefield":
-        return exec(["python3", program + ".py"])
+        return exec(["python3", program + ".py"], package = directory("."))
     return container("docker.io/library/python:3.13-slim", ["python3", "/shop/%s.py" % program], mounts = {"/shop": directory(".")})
 
 def python_service(name, tier, replicas, uses = [], after = [], env = {}, volumes = {}, update = rolling(deadline = "30s")):

@@ -10,7 +10,7 @@ use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, exam
 #[test]
 fn hello_serves_and_heals() {
     require::program("python3");
-    let environment = TestEnvironment::new();
+    let environment = TestEnvironment::without_waits();
     let cluster = DevCluster::start(&environment, &example("hello"), None);
     let status = cluster.status();
     assert_eq!(status["schema"], 1);
@@ -48,7 +48,7 @@ fn hello_serves_and_heals() {
 #[test]
 fn shop_takes_an_order_through_all_its_programs() {
     require::program("python3");
-    let environment = TestEnvironment::new();
+    let environment = TestEnvironment::without_waits();
     let cluster = DevCluster::start(&environment, &example("shop"), None);
     let status = cluster.status();
     let service = status["services"].as_array().unwrap().iter().find(|service| service["name"] == "web").unwrap();

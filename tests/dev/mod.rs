@@ -2,6 +2,7 @@
 
 mod access;
 mod changes;
+mod daily;
 mod examples;
 mod failures;
 mod init;

@@ -101,8 +101,11 @@ fn no_setting_is_dropped_silently() {
         | stdin_open = True | sidecars = [task("b", container("b"))] | init_steps = [task("b", container("b"))]
         | mounts = {"/a": scratch("a")} | mounts = {"/a": bind("a")} | image_volumes = False | image_healthcheck = False"#;
     let results = |setting: &str, of_container: &str| {
-        let service =
-            format!(r#"service("a", run = container("a", {of_container}), ports = {{"http": dynamic()}}, {setting})"#);
+        // Without it, there is no limit to remove.
+        let memory = if setting.starts_with("memory =") { "" } else { "memory = \"64MiB\", " };
+        let service = format!(
+            r#"service("a", run = container("a", {of_container}), ports = {{"http": dynamic()}}, {memory}{setting})"#
+        );
         let spec = spec(&format!(
             "cluster(\"c\")\nservice(\"other\", run = container(\"a\"), ports = {{\"http\": 80}})\n{service}"
         ))

@@ -95,9 +95,9 @@ impl JobWriter<'_> {
             Some(MemoryLimit::AtMost(_)) => {
                 self.findings.differs("memory_limit", "needs memory oversubscription in Nomad's scheduler settings")
             }
-            Some(MemoryLimit::Unlimited) => {
-                self.findings.differs("memory_limit", "tasks are LIMITED to their request; give the limit a size")
-            }
+            Some(MemoryLimit::Unlimited) => self
+                .findings
+                .differs("memory_limit", "tasks are LIMITED to their request; set memory, or give the limit a size"),
             None => {}
         }
         let resources = api::Resources {

@@ -73,8 +73,8 @@ impl DevCluster {
         })
     }
 
-    /// Starts `count` servers, each on its own port.
-    pub fn start_servers(&mut self, count: u8) -> Result<(), CommandError> {
+    /// Starts `count` servers, each on its own port. Without `production_timing`, they skip the default waiting times of rollouts.
+    pub fn start_servers(&mut self, count: u8, production_timing: bool) -> Result<(), CommandError> {
         let mut peers = Vec::new();
         for number in 1..=count {
             let name = format!("s{number}");
@@ -88,6 +88,7 @@ impl DevCluster {
             arguments.extend(["--name".into(), name.into()]);
             arguments.extend(["--listen".into(), format!("127.0.0.1:{port}").into()]);
             arguments.extend(["--data".into(), self.layout.server(name).into()]);
+            arguments.extend((!production_timing).then(|| "--skip-waits".into()));
             for (peer, port) in &peers {
                 arguments.extend(["--peer".into(), format!("{peer}=http://127.0.0.1:{port}").into()]);
             }
@@ -226,6 +227,8 @@ impl DevCluster {
             servers: servers.collect(),
             nodes: nodes.collect(),
             git: self.git.as_ref().map(|(ports, _)| *ports),
+            applied: None,
+            forwarded: BTreeMap::new(),
         }
     }
 

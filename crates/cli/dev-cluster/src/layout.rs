@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -11,6 +12,7 @@ use icefield_command::private_files::{private_directory, read_private};
 use icefield_fs::write_private;
 use icefield_pki::LocalToken;
 use icefield_process::{Run, UNLIMITED};
+use icefield_spec::{Revision, ServiceName};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -59,6 +61,10 @@ pub struct Running {
     /// The git endpoint, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub git: Option<RunningGit>,
+    /// The revision of the spec after the last apply of the file; `None` before the first.
+    pub applied: Option<Revision>,
+    /// The port on 127.0.0.1 that leads to each website; see [`Forwarders`](crate::Forwarders).
+    pub forwarded: BTreeMap<ServiceName, u16>,
 }
 
 /// A server of a dev cluster.

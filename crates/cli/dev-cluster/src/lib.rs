@@ -7,6 +7,7 @@
 
 mod apply_loop;
 mod cluster;
+mod forwarders;
 mod git;
 mod layout;
 mod power;
@@ -22,6 +23,7 @@ mod watched_files;
 
 pub use apply_loop::{apply, set_provided, wait_for_agents};
 pub use cluster::DevCluster;
+pub use forwarders::Forwarders;
 pub use git::{DevGit, RunningGit};
 pub use layout::{Layout, Running, RunningNode, RunningServer};
 pub use power::{cut_power, restore_power};

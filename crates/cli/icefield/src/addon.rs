@@ -143,7 +143,8 @@ fn find_program(program: &str) -> Option<PathBuf> {
     beside.into_iter().chain(directories.map(|directory| directory.join(program))).find(|path| is_executable(path))
 }
 
-fn is_executable(path: &Path) -> bool {
+/// True for a file that this user may execute.
+pub(crate) fn is_executable(path: &Path) -> bool {
     path.is_file() && access(path, Access::EXEC_OK).is_ok()
 }
 

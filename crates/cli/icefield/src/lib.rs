@@ -38,6 +38,7 @@ mod selection;
 mod source;
 mod stdin;
 mod system_changes;
+mod unshipped;
 #[cfg(feature = "linux")]
 mod uploaded_files;
 

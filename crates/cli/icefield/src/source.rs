@@ -14,6 +14,7 @@ use icefield_spec::{Problem, SecretName, Spec, StackName};
 use crate::args::SourceArgs;
 use crate::compose::{ComposeArgs, ComposeProject, ProjectSecrets, read_secrets};
 use crate::output;
+use crate::unshipped::Unshipped;
 
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
@@ -178,6 +179,9 @@ impl Source {
         // Evaluation succeeded, so all diagnostics are warnings.
         if !text.is_empty() {
             output::print_to_stderr(&format!("{}\n", text.trim_end()));
+        }
+        for unshipped in Unshipped::find(&spec, self.directory()) {
+            output::print_to_stderr(&unshipped.warning());
         }
         Ok(Ok(Evaluated { spec, infrastructure, files, secrets: ProjectSecrets::new() }))
     }

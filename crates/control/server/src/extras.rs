@@ -22,6 +22,8 @@ pub struct Extras {
     pub chrony: Option<std::net::SocketAddr>,
     /// True if the whole cluster is on a developer's machine; see [`Spec::make_gateways_local`].
     pub is_local: bool,
+    /// True if applied specs lose their default waiting times; see [`Spec::skip_default_waits`].
+    pub skips_waits: bool,
 }
 
 impl Extras {

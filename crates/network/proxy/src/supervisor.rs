@@ -46,6 +46,7 @@ struct Supervisor {
     listeners: Vec<Listener>,
     /// The ports to open on 127.0.0.1 as well, once a route is for `localhost`.
     local_ports: Vec<ListeningPort>,
+    serves_localhost: bool,
     /// The executable for new workers.
     program: String,
     /// The workers that were replaced and still have connections.
@@ -75,6 +76,7 @@ pub fn supervise(
         } else {
             Default::default()
         },
+        serves_localhost: false,
         program: SELF_EXE.into(),
         draining: JoinSet::new(),
     };
@@ -114,7 +116,13 @@ impl Supervisor {
                 () = tokio::time::sleep(Duration::from_secs(1)) => {
                     worker.check();
                     let before = std::mem::replace(&mut stamp, FileStamp::of(&files.config));
-                    let Some(Ok(config)) = (stamp != before).then(|| read_config(&files.config)) else { continue };
+                    if stamp == before {
+                        if self.bind_local_ports() {
+                            self.replace(&mut worker, self.program.clone());
+                        }
+                        continue;
+                    }
+                    let Ok(config) = read_config(&files.config) else { continue };
                     let has_more_ports = self.open_local_ports(&config);
                     if std::mem::replace(&mut version, config.version) != version {
                         self.replace(&mut worker, config.program);
@@ -132,11 +140,16 @@ impl Supervisor {
 
     /// Binds the loopback ports for `localhost` and its subdomains. Returns true if any listener was added.
     fn open_local_ports(&mut self, config: &ProxyConfig) -> bool {
+        self.serves_localhost |= config.gateway.hosts().iter().any(|host| host.rsplit('.').next() == Some("localhost"));
+        self.bind_local_ports()
+    }
+
+    /// Only one replica on the machine can have these ports. The others keep trying, so that one takes over when it dies.
+    fn bind_local_ports(&mut self) -> bool {
         let before = self.listeners.len();
-        if config.gateway.hosts().iter().any(|host| host.rsplit('.').next() == Some("localhost")) {
-            // Only one replica on the machine can have them.
-            let opened = self.local_ports.drain(..).filter_map(|port| port.bind(Some(Ipv4Addr::LOCALHOST.into())).ok());
-            self.listeners.extend(opened);
+        if self.serves_localhost {
+            let bind = |port: &ListeningPort| port.bind(Some(Ipv4Addr::LOCALHOST.into()));
+            self.local_ports.retain(|port| bind(port).map(|listener| self.listeners.push(listener)).is_err());
         }
         self.listeners.len() > before
     }

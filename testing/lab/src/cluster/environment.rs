@@ -49,6 +49,15 @@ impl TestEnvironment {
         environment.set("ICEFIELD_CHRONY", "127.0.0.1:9");
         // Each agent would start a container, and a virtual machine.
         environment.set("ICEFIELD_NO_DRIVER_CHECKS", "true");
+        // Most tests use a dev cluster in the place of an installed one.
+        environment.set("ICEFIELD_PRODUCTION_TIMING", "true");
+        environment
+    }
+
+    /// Like [`Self::new`], for dev clusters that skip the waiting times of rollouts, as they do for users.
+    pub fn without_waits() -> Self {
+        let mut environment = Self::new();
+        environment.set("ICEFIELD_PRODUCTION_TIMING", "false");
         environment
     }
 

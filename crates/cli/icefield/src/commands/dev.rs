@@ -16,7 +16,7 @@ use crate::source::Source;
 
 /// Runs a local development cluster
 ///
-/// Starts servers and an agent for each declared node, and applies FILE whenever it changes. Ctrl-C stops everything. In a second terminal,
+/// Starts servers and an agent for each declared node, and applies FILE whenever it or its source code changes. Ctrl-C stops everything. In a second terminal,
 /// `icefield status`, `plan`, `apply`, `explain`, `logs` and `events` find the cluster automatically.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -38,6 +38,9 @@ pub(crate) struct DevArgs {
     /// The number of servers: one or three
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: u8,
+    /// Keep the waiting times of production's rollouts, such as ten healthy seconds for a new revision
+    #[arg(long, env = "ICEFIELD_PRODUCTION_TIMING")]
+    production_timing: bool,
     /// Accept `git push`, and print the remote to add. Without FILE, the cluster has two nodes and a gateway for `*.localhost`
     #[arg(long)]
     push: bool,
@@ -129,6 +132,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
         sample: arguments.sample,
         build: icefield_build::BuildOptions { live_binds: true, ..arguments.build.options() },
         servers: arguments.servers,
+        production_timing: arguments.production_timing,
         secrets: DevSecrets::parse(&arguments.secret)?,
         git,
     };
@@ -147,6 +151,9 @@ fn background(arguments: &DevArgs, options: &Options) -> Vec<OsString> {
     all.extend(["--servers".into(), options.servers.to_string().into()]);
     if options.temporary {
         all.push("--temporary".into());
+    }
+    if options.production_timing {
+        all.push("--production-timing".into());
     }
     if let Some(sample) = options.sample {
         all.extend(["--sample".into(), sample.to_string().into()]);

@@ -64,6 +64,9 @@ pub(crate) struct ServerArgs {
     /// Serve plain HTTP on loopback, and accept the token in this file
     #[arg(long, hide = true, value_name = "FILE", conflicts_with = "advertise")]
     plain: Option<PathBuf>,
+    /// Remove the default waiting times from applied specs
+    #[arg(long, hide = true, requires = "plain")]
+    skip_waits: bool,
     /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or @FILE with one
     /// of these; may be repeated
     #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
@@ -115,7 +118,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         },
     };
     let config = ServerConfig {
-        extras: extras(&security, arguments.alert_programs, arguments.chrony.chrony),
+        extras: extras(&security, arguments.alert_programs, arguments.chrony.chrony, arguments.skip_waits),
         name: arguments.name,
         listen: arguments.listen,
         security,
@@ -191,7 +194,12 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
 }
 
 /// Returns the hooks and settings that the CLI injects into a server.
-fn extras(security: &Security, alert_programs: PathBuf, chrony: SocketAddr) -> icefield_server::Extras {
+fn extras(
+    security: &Security,
+    alert_programs: PathBuf,
+    chrony: SocketAddr,
+    skips_waits: bool,
+) -> icefield_server::Extras {
     let is_local = matches!(security, Security::Plain(_));
     // The developer who may change the file of a cluster without TLS may run any program anyway.
     let alert_programs = match is_local {
@@ -205,6 +213,7 @@ fn extras(security: &Security, alert_programs: PathBuf, chrony: SocketAddr) -> i
         alert_programs,
         chrony: Some(chrony),
         is_local,
+        skips_waits,
     }
 }
 

@@ -6,14 +6,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use console::Term;
-use icefield_client::Client;
 use icefield_command::CommandError;
-use icefield_command::rollout::{RolloutScope, websites};
-use icefield_dev_cluster::{Layout, UNSET_SECRET_PREFIX, nodes_to_start, skip_unrunnable};
-use icefield_spec::{Revision, Spec};
+use icefield_command::rollout::RolloutScope;
+use icefield_dev_cluster::{Layout, Running, UNSET_SECRET_PREFIX, nodes_to_start, skip_unrunnable};
 
 use super::local_drivers;
-use super::published::PublishedPorts;
+use super::published::addresses;
 use super::session::{Options, already_running, reject_second_cluster};
 use crate::args::build::build_services;
 use crate::commands::apply::follow;
@@ -35,9 +33,6 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     }
     let build = icefield_build::BuildOptions { secrets: build_secrets(&secrets), ..options.build.clone() };
     build_services(&mut spec, options.source.directory(), &build)?;
-    spec.make_gateways_local();
-    spec.add_local_gateway();
-    let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
     reject_second_cluster(options)?;
     let layout = Layout::prepare(&options.data)?;
@@ -74,9 +69,9 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         let client = running.client();
         let mut live = LiveText::new(Term::stderr());
         // There is no rollout to wait for until the servers are up and the spec is applied.
-        let revision = loop {
-            if let Some(revision) = applied_revision(&client, &spec).await {
-                break revision;
+        let (revision, forwarded) = loop {
+            if let Some(Running { applied: Some(revision), forwarded, .. }) = layout.read_running() {
+                break (revision, forwarded);
             }
             ensure_running(&mut child, &mut written)?;
             if start.elapsed() > limit {
@@ -93,11 +88,8 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             output::line(line)?;
         }
         output::line("running in the background (stop it with `icefield dev --stop`)")?;
-        let mut status = client.status(None, connect::NO_WAIT).await?;
-        let published = PublishedPorts::of(&spec);
-        let on_localhost = published.lines(&status);
-        status.services.retain(|service| !published.has_service(&service.name));
-        for address in on_localhost.into_iter().chain(websites(&spec, &status)) {
+        let status = client.status(None, connect::NO_WAIT).await?;
+        for address in client.spec().await?.iter().flat_map(|spec| addresses(spec, &status, &forwarded)) {
             output::line(&format!("  {address}"))?;
         }
         let api = &running.urls()[0];
@@ -120,38 +112,6 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         }
         Ok(0)
     })
-}
-
-/// Returns the applied revision if it is that of `spec`, apart from the versions of secrets and the numbers that services were
-/// scaled to.
-async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
-    let status = client.status(None, connect::NO_WAIT).await.ok()?;
-    let revision = status.revision?;
-    if revision == spec.revision() {
-        return Some(revision);
-    }
-    let services = spec.services.values().map(|service| &service.unit);
-    let is_scaled = status.services.iter().any(|service| service.scale.is_some());
-    let units = services.chain(spec.jobs.values().map(|job| &job.unit));
-    let sinks = spec.log_sinks.values().map(|sink| sink.secret_names());
-    if !is_scaled
-        && status.declared_by.is_empty()
-        && units.map(|unit| unit.secret_names()).chain(sinks).all(|names| names.is_empty())
-    {
-        return None;
-    }
-    let found = client.spec().await.ok()??;
-    let revision = found.revision();
-    let mut found = found.into_stack(None);
-    found.services.values_mut().for_each(|service| service.unit.secrets.clear());
-    for service in &status.services {
-        if let (Some(scale), Some(found)) = (&service.scale, found.services.get_mut(&service.name)) {
-            found.replicas = scale.declared;
-        }
-    }
-    found.jobs.values_mut().for_each(|job| job.unit.secrets.clear());
-    found.log_sinks.values_mut().for_each(|sink| sink.secrets.clear());
-    (found == spec.clone().into_stack(None)).then_some(revision)
 }
 
 /// Fails with the tail of the log if the background process has exited.

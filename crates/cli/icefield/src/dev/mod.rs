@@ -1,7 +1,9 @@
 //! The terminal side of `icefield dev`. The cluster itself is `icefield-dev-cluster`.
 
+mod alarms;
 mod detach;
 mod published;
+mod scripts;
 mod session;
 mod token;
 mod tracked_apply;

@@ -1,5 +1,21 @@
+use std::collections::BTreeMap;
+
 use icefield_api::{ReplicaState, Status};
+use icefield_command::rollout::Website;
 use icefield_spec::{Name, ServiceName, Spec};
+
+/// Returns a line for each address of a dev cluster's services. `forwarded` is [`icefield_dev_cluster::Running::forwarded`].
+pub(crate) fn addresses(spec: &Spec, status: &Status, forwarded: &BTreeMap<ServiceName, u16>) -> Vec<String> {
+    let published = PublishedPorts::of(spec);
+    let mut lines = published.lines(status);
+    for website in Website::all(spec).iter().filter(|website| !published.has_service(&website.service)) {
+        let stable = forwarded.get(&website.service).map(|port| ("localhost".to_owned(), *port));
+        if let Some((address, port)) = stable.or_else(|| website.endpoints(status).into_iter().next()) {
+            lines.extend(website.lines(&address, port));
+        }
+    }
+    lines
+}
 
 /// The ports that the containers and VMs of a spec publish. A dev cluster serves them on localhost.
 #[derive(Debug, Default)]

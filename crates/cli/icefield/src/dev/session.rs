@@ -4,23 +4,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use console::Term;
-use icefield_api::{NodeState, Status};
+use icefield_api::{NodeState, RolloutAction, Status};
 use icefield_build::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
+use icefield_command::rollout::Website;
 use icefield_dev_cluster::{
-    DevCluster, DevGit, DevSecrets, Layout, MAX_AGENTS, Registry, Running, UNSET_SECRET_PREFIX, WatchedFiles, apply,
-    nodes_to_start, remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
+    DevCluster, DevGit, DevSecrets, Forwarders, Layout, MAX_AGENTS, Registry, Running, UNSET_SECRET_PREFIX,
+    WatchedFiles, apply, nodes_to_start, remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
 };
 use icefield_nix::{Event, Target};
-use icefield_spec::Name;
+use icefield_spec::{Name, Revision, ServiceName};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use super::alarms::{report_crashes, report_excess_memory};
 use super::local_drivers;
 use super::published::PublishedPorts;
+use super::scripts::Scripts;
 use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
 use crate::commands::dashboard;
@@ -45,6 +48,8 @@ pub(crate) struct Options {
     pub(crate) build: BuildOptions,
     /// The number of servers.
     pub(crate) servers: u8,
+    /// True if rollouts keep their default waiting times.
+    pub(crate) production_timing: bool,
     /// The secrets that were given on the command line.
     pub(crate) secrets: DevSecrets,
     /// The git endpoint, if one is wanted.
@@ -52,7 +57,7 @@ pub(crate) struct Options {
 }
 
 /// The poll interval for files and processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
@@ -83,9 +88,13 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         let (notes, noted) = mpsc::unbounded_channel();
         let nix = options.build.nix.clone();
         let file = options.source.path().to_path_buf();
-        let cluster = DevCluster::new(layout.clone(), file, options.temporary, nix, notes)?;
+        let cluster = DevCluster::new(layout.clone(), file, options.temporary, nix, notes.clone())?;
         let mut session = Session {
             published: PublishedPorts::default(),
+            forwarders: Forwarders::default(),
+            scripts: Scripts::default(),
+            applied: None,
+            notes,
             options,
             layout: &layout,
             cluster,
@@ -162,10 +171,15 @@ struct Session<'a> {
     options: &'a Options,
     layout: &'a Layout,
     cluster: DevCluster,
+    notes: mpsc::UnboundedSender<String>,
     noted: mpsc::UnboundedReceiver<String>,
     live: LiveText,
     /// The ports that the applied file publishes.
     published: PublishedPorts,
+    forwarders: Forwarders,
+    scripts: Scripts,
+    /// The revision after the last apply of the file.
+    applied: Option<Revision>,
 }
 
 impl Session<'_> {
@@ -173,7 +187,7 @@ impl Session<'_> {
     async fn run(&mut self, evaluated: Evaluated, nodes: Vec<Name>) -> Result<u8, CommandError> {
         let start = Instant::now();
         self.live.note(&format!("starting servers and {} agents …", nodes.len()))?;
-        self.cluster.start_servers(self.options.servers)?;
+        self.cluster.start_servers(self.options.servers, self.options.production_timing)?;
         self.cluster.start_nodes(&nodes)?;
         if let Some(git) = &self.options.git {
             self.live.note(&self.cluster.start_git(git, &self.options.build)?.push_instructions())?;
@@ -197,12 +211,12 @@ impl Session<'_> {
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
         wait_for_agents(&client, &nodes).await;
-        self.published = PublishedPorts::of(&evaluated.spec);
+        self.scripts.follow(&evaluated.spec, self.options.source.directory());
         let live = &mut self.live;
         let secrets = &self.options.secrets;
         set_provided(&client, &secrets.clone().with_defaults(&evaluated.secrets)).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
-        self.print_routes(&client).await?;
+        self.on_applied(&client, applied).await?;
         self.follow(&client, files, TrackedApply::new(applied, start)).await
     }
 
@@ -214,13 +228,19 @@ impl Session<'_> {
         mut latest: TrackedApply,
     ) -> Result<u8, CommandError> {
         let (sender, mut statuses) = watch::channel(None);
-        let _watching = AbortOnDrop(tokio::spawn(watch_status(client.clone(), sender)));
+        let _tasks = [
+            tokio::spawn(watch_status(client.clone(), sender)),
+            tokio::spawn(report_crashes(client.clone(), statuses.clone(), self.notes.clone())),
+            tokio::spawn(report_excess_memory(client.clone(), self.notes.clone())),
+        ]
+        .map(AbortOnDrop);
         loop {
             tokio::select! {
                 Some(note) = self.noted.recv() => self.live.note(&format!("{} {note}", style("!").yellow()))?,
                 _ = statuses.changed() => {
                     let status: Option<Status> = statuses.borrow_and_update().clone();
                     if let Some(status) = status {
+                        self.forwarders.update(&status);
                         if self.live.is_live() {
                             self.live.show(&render::status(&status, self.live.rows()))?;
                         }
@@ -241,7 +261,25 @@ impl Session<'_> {
                 && let Some(applied) = self.reapply(client, &mut files).await?
             {
                 latest = applied;
+                // A new website may have been healthy all along.
+                statuses.mark_changed();
             }
+            for service in self.scripts.changed() {
+                self.restart(client, &service).await?;
+            }
+        }
+    }
+
+    /// Restarts a service whose script has changed.
+    async fn restart(&mut self, client: &Client, service: &ServiceName) -> Result<(), CommandError> {
+        let mut result = client.rollout(service, RolloutAction::Restart).await;
+        // The script was broken when its rollout began.
+        if result.is_err() {
+            result = client.rollout(service, RolloutAction::Retry).await.or(result);
+        }
+        match result {
+            Ok(_) => self.live.note(&format!("{} restarting {service}, whose script has changed", style("…").yellow())),
+            Err(error) => self.live.note(&format!("{} cannot restart {service}: {error}", style("!").yellow())),
         }
     }
 
@@ -329,22 +367,31 @@ impl Session<'_> {
             return self.reject(&error);
         }
         let start = Instant::now();
-        let published = PublishedPorts::of(&evaluated.spec);
+        self.scripts.follow(&evaluated.spec, self.options.source.directory());
         // The applied revision may differ from the one that was sent, because it includes the versions of secrets.
         let applied = match apply(client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await {
             Ok(applied) => applied,
             Err(error) => return self.reject(&error),
         };
-        self.published = published;
-        self.print_routes(client).await?;
         let revision = applied.revision;
+        self.on_applied(client, revision).await?;
         self.cluster.stop_other_nodes(&nodes, &Terminal).await;
         self.live.note(&format!("{} rolling out spec {}", style("…").yellow(), revision.short()))?;
         Ok(Some(TrackedApply::new(revision, start)))
     }
 
-    /// Shows the URLs of the routes. An election in the meantime is no reason to stop the cluster.
-    async fn print_routes(&mut self, client: &Client) -> Result<(), CommandError> {
+    /// Serves the websites of the applied spec, and shows the URLs of its routes. An election in the meantime is no reason to stop the
+    /// cluster.
+    async fn on_applied(&mut self, client: &Client, revision: Revision) -> Result<(), CommandError> {
+        // The servers' spec, because they add the gateway.
+        if let Ok(Some(spec)) = client.spec().await {
+            self.published = PublishedPorts::of(&spec);
+            let mut websites = Website::all(&spec);
+            websites.retain(|website| !website.is_on_localhost() && !self.published.has_service(&website.service));
+            self.forwarders.serve(websites).await;
+        }
+        self.applied = Some(revision);
+        self.write_running()?;
         let Ok(list) = client.routes().await else { return Ok(()) };
         list.routes.iter().try_for_each(|route| self.live.note(icefield_gitops::describe_route(route).trim_start()))
     }
@@ -362,13 +409,14 @@ impl Session<'_> {
         if !self.live.is_live() {
             self.live.show(&render::status(status, usize::MAX))?;
         }
-        self.published.lines(status).iter().try_for_each(|line| self.live.note(line))?;
+        let urls = [self.published.lines(status), self.forwarders.lines()].concat();
+        urls.iter().try_for_each(|line| self.live.note(line))?;
         self.live.note(&updates)
     }
 
     /// Writes the list of running processes for other commands, if it has changed.
     fn write_running(&self) -> Result<(), CommandError> {
-        let running = self.cluster.running();
+        let running = Running { applied: self.applied, forwarded: self.forwarders.ports(), ..self.cluster.running() };
         if self.layout.read_running().as_ref() == Some(&running) { Ok(()) } else { self.layout.write_running(&running) }
     }
 }

@@ -10,4 +10,4 @@ pub use failure_logs::LogSource;
 pub use progress::{FailedObject, Failure, Progress, Tally, Unfinished, progress, service_progress};
 pub use scope::{RolloutScope, RolloutWatch, selected_base};
 pub use status_follower::StatusFollower;
-pub use websites::websites;
+pub use websites::{Website, websites};

@@ -1,43 +1,86 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{ReplicaState, ServiceStatus, Status};
+use icefield_api::{ReplicaState, Status};
 use icefield_spec::{Gateway, ServiceName, ServiceRef, Spec};
 
-/// Returns a line with the address of each website: of a service that has a port named `http` and that no other one uses, and of
-/// each host name of a gateway.
-pub fn websites(spec: &Spec, status: &Status) -> Vec<String> {
-    let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
-    let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
-    let find = |user: &ServiceName, used: &ServiceRef| spec.find_service(used, user.namespace()).ok().cloned();
-    let used = units.flat_map(|(user, unit)| unit.peers().into_iter().filter_map(move |used| find(user, &used)));
-    let routed = spec.gateways().flat_map(|(user, gateway)| {
-        gateway.services().into_iter().filter_map(move |to| find(user, &to.clone().into()))
-    });
-    let used: BTreeSet<ServiceName> = used.chain(routed).collect();
-    let gateway_of = |name: &ServiceName| spec.gateway(name).map(|gateway| &**gateway);
-    let address = |service: &ServiceStatus| {
-        let replica = service.replicas.iter().find(|replica| replica.state == ReplicaState::Healthy)?;
-        let (scheme, port) = ["https", "http"].into_iter().find_map(|scheme| {
-            let is_meant = scheme == "http" || gateway_of(&service.name).is_some();
-            is_meant.then_some((scheme, *replica.ports.get(scheme)?))
-        })?;
-        let node = status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name))?;
-        let name = &service.name;
-        let address = node.address.as_ref()?;
-        let hosts = gateway_of(name).map(Gateway::hosts).unwrap_or_default();
-        if gateway_of(name).is_some_and(|gateway| gateway.routes.is_empty()) {
-            return None;
-        }
+/// A service that users open in a browser: a gateway with routes, or a service with a port `http` that nothing else uses or routes to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Website {
+    /// The service.
+    pub service: ServiceName,
+    /// `http` or `https`, which is also the name of the port.
+    scheme: &'static str,
+    /// The first host names of a gateway; empty if any will do.
+    hosts: Vec<String>,
+}
+
+impl Website {
+    /// Returns the websites of `spec`.
+    pub fn all(spec: &Spec) -> Vec<Self> {
+        const MAX_HOSTS: usize = 5;
+        let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
+        let units = services.clone().chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
+        let find = |user: &ServiceName, used: &ServiceRef| spec.find_service(used, user.namespace()).ok().cloned();
+        let used = units.flat_map(|(user, unit)| unit.peers().into_iter().filter_map(move |used| find(user, &used)));
+        let routed = spec.gateways().flat_map(|(user, gateway)| {
+            gateway.services().into_iter().filter_map(move |to| find(user, &to.clone().into()))
+        });
+        let used: BTreeSet<ServiceName> = used.chain(routed).collect();
+        let websites = services.filter(|(name, _)| !used.contains(*name)).filter_map(|(name, unit)| {
+            let gateway = spec.gateway(name).map(|gateway| &**gateway);
+            let schemes: &[&'static str] = match gateway {
+                Some(gateway) if gateway.routes.is_empty() => &[],
+                Some(_) => &["https", "http"],
+                None => &["http"],
+            };
+            let scheme = schemes.iter().find(|scheme| unit.ports.contains_key(**scheme))?;
+            let hosts = gateway.map(Gateway::hosts).unwrap_or_default().into_iter().take(MAX_HOSTS);
+            Some(Self { service: name.clone(), scheme, hosts: hosts.map(|host| host.replace('*', "www")).collect() })
+        });
+        websites.collect()
+    }
+
+    /// True for a gateway that serves only `localhost` and its subdomains. On a dev cluster, one of its replicas listens there.
+    pub fn is_on_localhost(&self) -> bool {
+        !self.hosts.is_empty() && self.hosts.iter().all(|host| is_localhost(host))
+    }
+
+    /// Returns the address and the port of each healthy replica.
+    pub fn endpoints(&self, status: &Status) -> Vec<(String, u16)> {
+        let service = status.services.iter().filter(|service| service.name == self.service);
+        let replicas = service.flat_map(|service| &service.replicas);
+        let endpoints = replicas.filter(|replica| replica.state == ReplicaState::Healthy).filter_map(|replica| {
+            let node = status.nodes.iter().find(|node| replica.node.as_ref() == Some(&node.name))?;
+            Some((node.address.as_ref()?.to_string(), *replica.ports.get(self.scheme)?))
+        });
+        endpoints.collect()
+    }
+
+    /// Returns a line for each host name, with the URL or the command that reaches the website at `address` and `port`.
+    pub fn lines(&self, address: &str, port: u16) -> Vec<String> {
+        let Self { service, scheme, hosts } = self;
         if hosts.is_empty() {
-            return Some(vec![format!("{name}: {scheme}://{address}:{port}/")]);
+            return vec![format!("{service}: {scheme}://{address}:{port}/")];
         }
-        let line = |host: &str| match host.replace('*', "www") {
-            host if host.rsplit('.').next() == Some("localhost") => format!("{name}: {scheme}://{host}:{port}/"),
-            host => format!("{name}: curl -k --connect-to ::{address}: {scheme}://{host}:{port}/"),
+        let line = |host: &String| match is_localhost(host) {
+            true => format!("{service}: {scheme}://{host}:{port}/"),
+            false => format!("{service}: curl -k --connect-to ::{address}: {scheme}://{host}:{port}/"),
         };
-        Some(hosts.into_iter().take(5).map(line).collect())
+        hosts.iter().map(line).collect()
+    }
+}
+
+fn is_localhost(host: &str) -> bool {
+    host.rsplit('.').next() == Some("localhost")
+}
+
+/// Returns the lines of each [`Website`] in `status`, for its first healthy replica.
+pub fn websites(spec: &Spec, status: &Status) -> Vec<String> {
+    let lines = |website: Website| {
+        let (address, port) = website.endpoints(status).into_iter().next()?;
+        Some(website.lines(&address, port))
     };
-    status.services.iter().filter(|service| !used.contains(&service.name)).filter_map(address).flatten().collect()
+    Website::all(spec).into_iter().filter_map(lines).flatten().collect()
 }
 
 #[cfg(test)]
@@ -51,7 +94,7 @@ mod tests {
     fn a_website_is_what_no_other_service_uses() {
         let declared = |uses: &[&str]| {
             let run = json!({"kind": "exec", "command": ["x"]});
-            json!({"unit": {"run": run, "cpu": "1", "memory": "1MiB", "uses": uses}})
+            json!({"unit": {"run": run, "cpu": "1", "memory": "1MiB", "uses": uses, "ports": {"http": "dynamic"}}})
         };
         let services = json!({"api": declared(&[]), "web": declared(&["api"]), "worker": declared(&["api"])});
         let spec = json!({"schema": 1, "cluster": "shop", "services": services});

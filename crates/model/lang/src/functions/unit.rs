@@ -44,7 +44,8 @@ pub(super) const MEMORY: ParameterDoc = optional(
     "memory",
     "\"256MiB\"",
     "\"64MiB\"",
-    "Memory reserved for each replica or run; by default also its limit. For a service also auto().",
+    "Memory reserved for each replica or run, and its limit. Without it there is no limit, except for VMs and under a memory quota, which \
+     get 256MiB. For a service also auto().",
 );
 pub(super) const MEMORY_LIMIT: ParameterDoc = optional(
     "memory_limit",
@@ -109,11 +110,16 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
         }
         other => other,
     };
+    // Hardly any program fits into the default reservation, so that is no limit. A VM needs one, and a quota counts on it.
+    let has_quota = call.session.team.and_then(|team| team.quota()).is_some_and(|quota| quota.memory.is_some());
+    let needs_limit = has_quota || run.vm().is_some();
+    let is_unlimited = !needs_limit && !call.has("memory");
     let (memory, stop_grace) = match &run {
         Run::Microvm(machine) if machine.persistent => {
             (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE)
         }
         Run::Nixos(_) => (NixosContainer::DEFAULT_MEMORY, NixosContainer::DEFAULT_STOP_GRACE),
+        _ if needs_limit => (Bytes::new(256 << 20), Unit::default_stop_grace()),
         _ => (Bytes::new(64 << 20), Unit::default_stop_grace()),
     };
     let (cpu, memory, autosize) = size(call, memory);
@@ -126,7 +132,7 @@ pub(super) fn unit(call: &mut Call<'_, '_>) -> (Unit, VolumeSettings) {
     }
     let unit = Unit {
         autosize,
-        memory_limit: call.field("memory_limit", memory_limit),
+        memory_limit: call.field("memory_limit", memory_limit).or(is_unlimited.then_some(MemoryLimit::Unlimited)),
         user: call.field("user", user),
         process: call.field_or("process", ProcessSettings::default(), process),
         resources: call.field_or("resources", BTreeMap::new(), resources),

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{CanaryCheck, Millis, Name, Unit};
+use crate::{CanaryCheck, Millis, Name, Spec, Unit};
 
 /// The settings for the rollout of a new revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -128,6 +128,24 @@ impl Update {
         match self.kind {
             Strategy::BlueGreen { .. } => 0,
             Strategy::Rolling | Strategy::Canary { .. } => self.max_unavailable,
+        }
+    }
+}
+
+impl Spec {
+    /// Removes the default waiting times of rollouts, which protect the users of a production cluster and only slow down a developer.
+    /// Times that differ from the defaults stay.
+    pub fn skip_default_waits(&mut self) {
+        let default = Update::default();
+        for service in self.services.values_mut() {
+            // A file that sets `healthy_for` has no `first_healthy_for`.
+            if service.update.healthy_for == default.healthy_for && !is_instant(&service.update.first_healthy_for) {
+                service.update.healthy_for = Millis::default();
+                service.update.first_healthy_for = Millis::default();
+            }
+            if service.unit.drain == Unit::default_drain() {
+                service.unit.drain = Millis::default();
+            }
         }
     }
 }

@@ -70,6 +70,11 @@ pub(crate) async fn prepare(app: &App, request: &mut ApplyRequest, sender: &Send
     if app.extras.is_local {
         spec.make_gateways_local();
     }
+    let skip_waits = |spec: &mut Spec| {
+        if app.extras.skips_waits {
+            spec.skip_default_waits();
+        }
+    };
     let Some(stack) = &request.stack else {
         // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
@@ -77,11 +82,13 @@ pub(crate) async fn prepare(app: &App, request: &mut ApplyRequest, sender: &Send
         if app.extras.is_local {
             own.add_local_gateway();
         }
+        skip_waits(&mut own);
         invalid(&app.templates.check(&mut own))?;
         request.spec = validate_spec(own, None)?;
         return Ok(());
     };
     check_team_part(stack, &spec)?;
+    skip_waits(&mut spec);
     invalid(&app.templates.check(&mut spec))?;
     request.spec = spec;
     Ok(())

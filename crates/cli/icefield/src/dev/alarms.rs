@@ -1,0 +1,69 @@
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use icefield_api::{ReplicaState, Status};
+use icefield_client::Client;
+use icefield_command::rollout::LogSource;
+use icefield_spec::{Revision, ServiceName};
+use tokio::sync::{mpsc, watch};
+
+/// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note for each revision.
+pub(super) async fn report_crashes(
+    client: Client,
+    mut statuses: watch::Receiver<Option<Status>>,
+    notes: mpsc::UnboundedSender<String>,
+) {
+    let mut reported: BTreeMap<ServiceName, Revision> = BTreeMap::new();
+    while statuses.changed().await.is_ok() {
+        let crashes = statuses.borrow_and_update().as_ref().map(crashes).unwrap_or_default();
+        for (source, revision, reason) in crashes {
+            if reported.insert(source.name.clone(), revision) != Some(revision) {
+                let mut lines = vec![format!("{}/{}: {reason}", source.name, source.index)];
+                lines.extend(source.tail(&client).await);
+                // Without a receiver, the cluster is stopping.
+                let _ = notes.send(lines.join("\n"));
+            }
+        }
+    }
+}
+
+/// Returns the log, the revision and the reason of one crash of each service and job.
+fn crashes(status: &Status) -> Vec<(LogSource, Revision, String)> {
+    let services = status.services.iter().filter_map(|service| {
+        // A replica that has worked is restarted so quickly that its failed state may never be reported.
+        let crashed = service.replicas.iter().find(|replica| {
+            let has_crashed = replica.restarts > 0 || replica.state == ReplicaState::Failed;
+            has_crashed && replica.revision == Some(service.revision)
+        })?;
+        let source = LogSource { name: service.name.clone(), index: crashed.index, node: None };
+        Some((source, service.revision, crashed.message.clone()?))
+    });
+    let jobs = status.jobs.iter().filter_map(|job| {
+        let run = job.last.as_ref().filter(|run| run.outcome == Some(icefield_api::RunOutcome::Failed))?;
+        let attempt = run.attempts.last()?;
+        let source = LogSource { name: job.name.clone(), index: attempt.index, node: attempt.node.clone() };
+        Some((source, run.revision, run.message.clone()))
+    });
+    services.chain(jobs).collect()
+}
+
+/// Sends a note when a service exceeds its memory limit, once for each limit. Without root, nothing enforces it here.
+pub(super) async fn report_excess_memory(client: Client, notes: mpsc::UnboundedSender<String>) {
+    const INTERVAL: Duration = Duration::from_secs(3);
+    let mut reported = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // There may be an election.
+        let Ok(usage) = client.usage(None).await else { continue };
+        for used in usage.nodes.into_iter().flat_map(|node| node.replicas) {
+            let Some(limit) = used.memory_limit.filter(|limit| used.memory > *limit) else { continue };
+            if reported.insert(used.replica.service.clone(), limit) != Some(limit) {
+                let memory = crate::render::amount(used.memory);
+                let _ = notes.send(format!(
+                    "{} uses {memory}, over its limit of {limit}: a real node would kill it; raise its `memory`",
+                    used.replica
+                ));
+            }
+        }
+    }
+}

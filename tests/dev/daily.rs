@@ -1,0 +1,151 @@
+//! The loop of editing and trying, and the first failures of a new user.
+
+use std::fs;
+use std::process::Child;
+
+use icefield_lab::{require, wait_for};
+
+use crate::common::{DevCluster, TestEnvironment, all_healthy, assert_has, get};
+
+const PAGE: &str = r#"
+import http.server, os
+
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"v1")
+
+http.server.HTTPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Page).serve_forever()
+"#;
+
+const NODES: &str = r#"
+cluster("demo")
+[node(name, cpu = 2, memory = "2GiB") for name in ["a", "b"]]
+"#;
+
+/// Starts `icefield dev` in the foreground, with its output in the file `log`.
+fn start(environment: &TestEnvironment) -> (Child, DevCluster) {
+    let log = fs::File::create(environment.path("log")).unwrap();
+    let mut command = environment.command();
+    command.args(["dev", "app", "--servers=1"]).stdout(log.try_clone().unwrap()).stderr(log);
+    (command.spawn().unwrap(), DevCluster::running_already(environment))
+}
+
+/// Waits until the output of `icefield dev` has `text`, and returns the output.
+fn printed(environment: &TestEnvironment, text: &str) -> String {
+    let read = || fs::read_to_string(environment.path("log")).unwrap();
+    wait_for(text, || read().contains(text));
+    read()
+}
+
+fn url_of(service: &str, output: &str) -> String {
+    let prefix = format!("{service}: http");
+    let line =
+        output.lines().map(str::trim).find(|line| line.starts_with(&prefix)).unwrap_or_else(|| panic!("{output}"));
+    line.split_once(' ').unwrap().1.to_owned()
+}
+
+#[test]
+fn saved_code_is_served_at_the_same_url_and_a_crash_shows_its_log() {
+    require::program("python3");
+    let environment = TestEnvironment::without_waits();
+    let services = r#"
+def web(name, **more):
+    run = exec(["python3", name + ".py"], **more)
+    service(name, run = run, replicas = 2, ports = {"http": dynamic()}, health = http("/", port = "http"))
+web("shipped", package = directory("src"))
+web("local")
+"#;
+    environment.write("app/icefield.star", &format!("{NODES}{services}"));
+    let scripts = ["app/src/shipped.py", "app/local.py"];
+    scripts.iter().for_each(|script| drop(environment.write(script, PAGE)));
+    let (mut child, cluster) = start(&environment);
+    let output = printed(&environment, "rollout complete");
+    assert_has(&output, &["local uses local.py, which is in the project but is not shipped"]);
+    assert!(!output.contains("shipped uses") && !output.contains("refused"), "{output}");
+    assert_has(&environment.run(["plan", "app"]).stderr, &["local uses local.py"]);
+
+    let urls = ["shipped", "local"].map(|service| url_of(service, &output));
+    assert_has(&environment.ok(["describe", "local"]), &[&urls[1]]);
+    for (url, script) in urls.iter().zip(scripts) {
+        assert_eq!(get(url).as_deref(), Some("v1"));
+        environment.write(script, &PAGE.replace("v1", "v2"));
+        wait_for("the new page", || get(url).as_deref() == Some("v2"));
+    }
+    cluster.until("all is healthy", all_healthy);
+    environment.ok(["dev", "kill-node", "a"]);
+    wait_for("a page after the failover", || get(&urls[0]).is_some());
+
+    environment.write(scripts[0], "import os\nos.environ['DATABASE_URL']\n");
+    printed(&environment, "> KeyError: 'DATABASE_URL'");
+    assert_eq!(environment.run(["dev", "--stop"]).code, Some(0));
+    child.wait().unwrap();
+}
+
+#[test]
+fn another_gateway_takes_over_localhost() {
+    require::program("python3");
+    let environment = TestEnvironment::without_waits();
+    let port = icefield_lab::reserved_port();
+    let services = format!(
+        r#"
+service("web", run = exec(["python3", "web.py"], package = directory(".")), replicas = 2, spread = [spread("node")],
+    ports = {{"http": dynamic()}}, health = http("/", port = "http"))
+gateway("public", http = {port}, routes = [route("localhost", to = "web")])
+"#
+    );
+    environment.write("app/web.py", PAGE);
+    let file = environment.write("app/icefield.star", &format!("{NODES}{services}"));
+    let cluster = DevCluster::start(&environment, &file, None);
+    for node in ["a", "b"] {
+        environment.ok(["dev", "kill-node", node]);
+        wait_for("the other gateway", || get(&format!("http://localhost:{port}/")).is_some());
+        environment.ok(["dev", "start-node", node]);
+        cluster.until("all is healthy", |status| {
+            all_healthy(status) && status["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready")
+        });
+    }
+    cluster.stop();
+}
+
+#[test]
+fn the_first_failures_are_explained() {
+    require::program("python3");
+    let environment = TestEnvironment::new();
+    let services = r#"
+fault = var("fault", default = "none")
+# Far beyond the timeout of the test, so that only an early failure passes.
+slow = rolling(deadline = "1h")
+if fault == "space":
+    service("x", run = exec(["python3 app.py"]))
+if fault == "program":
+    service("x", run = exec(["pyhton3"]), update = slow)
+if fault == "crash":
+    service("x", run = exec(["python3", "-c", "import os; os.environ['DATABASE_URL']"]), update = slow)
+if fault == "port":
+    service("x", run = exec(["python3", "-m", "http.server", "--bind", "127.0.0.1", "0"]), update = slow,
+        ports = {"http": dynamic()}, health = http("/", port = "http"))
+"#;
+    let file = environment.write("icefield.star", &format!("{NODES}{services}"));
+    let cluster = DevCluster::start(&environment, &file, None);
+    let apply = |fault: &str| environment.run(["apply", "--yes", "--timeout=2m", "-D", &format!("fault={fault}")]);
+    assert_has(&apply("space").stderr, &["has a space", r#"write ["python3", "app.py"]"#]);
+
+    let missing = apply("program");
+    assert_eq!(missing.code, Some(3), "{missing:#?}");
+    assert_has(&missing.stderr, &["x/0 cannot start on", "pyhton3: executable not found"]);
+
+    let crashed = apply("crash");
+    assert_eq!(crashed.code, Some(3), "{crashed:#?}");
+    assert_has(&crashed.stdout, &["> KeyError: 'DATABASE_URL'"]);
+    assert_has(&crashed.stderr, &["`icefield logs x`"]);
+    assert_has(&environment.ok(["logs", "x"]), &["KeyError"]);
+
+    environment.ok(["apply", "--yes", "--no-wait", "-D", "fault=port"]);
+    cluster.until("the port is named", |status| {
+        let text = status["services"].to_string();
+        text.contains("it listens on 127.0.0.1:") && text.contains("not on $ICEFIELD_ADDRESS:$PORT_HTTP")
+    });
+    cluster.stop();
+}
