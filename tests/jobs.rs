@@ -65,7 +65,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     let printed = environment.ok(["job", "run", "move"]);
     assert!(printed.ends_with("run 2 succeeded\n"), "{printed}");
     assert_eq!(starts(&starts_file), 2);
-    let history = environment.ok(["job", "history", "move"]);
+    let history = environment.ok(["describe", "move"]);
     assert!(history.contains("manual") && history.contains("declared"), "{history}");
     assert!(environment.ok(["job", "list"]).contains("succeeded"));
     let unknown = environment.run(["job", "run", "mov"]);

@@ -22,6 +22,6 @@ in
     n3.wait_until_succeeds("test /run/current-system -ef ${bad}")
     n3.wait_until_succeeds("test /run/current-system -ef ${good}")
     n3.succeed("journalctl -u icefield-rollback | grep 'was not confirmed'")
-    n1.wait_until_succeeds("icefield node history n3 | grep 'rolled back'")
+    n1.wait_until_succeeds("icefield describe node n3 | grep 'rolled back'")
   '';
 }

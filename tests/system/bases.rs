@@ -177,8 +177,8 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let status = environment.json(["status", "--json"]);
     let base = &status["bases"][0];
     assert_eq!((&base["rollout"]["state"], &base["updated"]), (&"rolled-back".into(), &4.into()), "{status:#}");
-    let history = environment.json(["node", "history", "n3", "--json"]);
-    let entries = history["entries"].as_array().unwrap();
+    let history = environment.json(["describe", "node", "n3", "--json"]);
+    let entries = history["systems"].as_array().unwrap();
     let outcomes: Vec<_> = entries.iter().map(|entry| entry["outcome"].as_str().unwrap()).collect();
     assert_eq!(outcomes, ["active", "rolled-back", "active", "active", "active"], "{history:#}");
     // The node itself knows the difference between two of its generations.
@@ -213,7 +213,7 @@ fn a_node_rolls_back_on_request() {
     });
     assert_eq!(leads_to(&fleet.root("n2").join("profiles/system")), v1);
     assert_eq!(leads_to(&fleet.root("n1").join("profiles/system")), fleet.system("v2"));
-    let wrong = fleet.cluster.environment.run(["node", "history", "n9"]);
+    let wrong = fleet.cluster.environment.run(["describe", "node", "n9"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("node n9 not found"), "{wrong:#?}");
     fleet.cluster.environment.ok(["rollout", "undo", "base/std"]);
     fleet

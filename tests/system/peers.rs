@@ -304,8 +304,8 @@ fn nodes_get_systems_from_each_other_when_the_cache_is_gone() {
         wait_for(&format!("{node} runs the system"), || fs::read_link(&current).is_ok_and(|link| link == system));
         assert!(from.join(system.file_name().unwrap()).join("bin").is_dir(), "it is in a store of its own");
         wait_for("the leader knows", || {
-            let nodes = shop.cluster.environment.json(["node", "history", node, "--json"]);
-            nodes.to_string().contains("active")
+            let nodes = shop.cluster.environment.json(["describe", "node", node, "--json"]);
+            nodes["systems"].to_string().contains("active")
         });
         // The cache is stopped now, so the next nodes can only fetch from the ones before.
         origin.take();

@@ -126,7 +126,7 @@ impl Scenario {
         // The run of the present minute may be under way.
         while self.next_tick < current_minute() {
             wait_for(&format!("the cron job's run of minute {}", self.next_tick), || {
-                let JobHistory { runs } = self.fleet.operator().query("job history shop/tick")?;
+                let JobHistory { runs } = self.fleet.operator().query("describe job shop/tick")?;
                 let mut succeeded = runs.iter().filter(|run| run.outcome.as_deref() == Some("succeeded"));
                 if succeeded.any(|run| run.requested / 60_000 == self.next_tick) {
                     Ok(())

@@ -118,7 +118,7 @@ pub(crate) struct Event {
     pub(crate) subject: String,
 }
 
-/// The output of `icefield job history`.
+/// The output of `icefield describe job`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct JobHistory {
     pub(crate) runs: Vec<JobRun>,

@@ -101,7 +101,7 @@ fn the_listener_has_no_privileges_and_cannot_pass_for_a_server() {
     let mut cluster = LocalCluster::start();
     let [_, https] = endpoint(&mut cluster, "s1");
     let accepts = |name: &str| {
-        let authority = cluster.environment.write("authority.pem", &cluster.environment.ok(["git", "ca"]));
+        let authority = cluster.environment.write("authority.pem", &cluster.environment.ok(["auth", "ca", "export"]));
         let mut curl = Command::new("curl");
         curl.args(["--noproxy", "*", "--resolve", &format!("{name}:{https}:127.0.0.1"), "--cacert"]).arg(authority);
         curl.arg(format!("https://{name}:{https}/")).output().unwrap().status.success()
@@ -302,7 +302,7 @@ fn a_push_survives_the_loss_of_its_server() {
 
     let authority = cluster.environment.path("authority.pem");
     let port = ports["s3"][1];
-    fs::write(&authority, cluster.environment.ok(["git", "ca", "--server", &cluster.url("s2")])).unwrap();
+    fs::write(&authority, cluster.environment.ok(["auth", "ca", "export", "--server", &cluster.url("s2")])).unwrap();
     let settings = [
         format!("http.sslCAInfo={}", authority.display()),
         format!("http.curloptResolve=git.icefield:{port}:127.0.0.1"),

@@ -7,7 +7,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
     ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
     (
         "Inspect and debug",
-        &["status", "logs", "events", "explain", "top", "dashboard", "exec", "run", "cp", "port-forward"],
+        &["status", "describe", "logs", "events", "explain", "top", "dashboard", "exec", "run", "cp", "port-forward"],
     ),
     (
         "Manage",

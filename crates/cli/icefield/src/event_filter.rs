@@ -35,7 +35,7 @@ impl EventFilter {
 
 /// Returns true if `name` refers to the event's subject `full`. `node n1` can be named in full or as `n1`, and a replica like
 /// `shop/web/3` also by its service, with or without the namespace.
-fn refers_to(full: &str, name: &str) -> bool {
+pub(crate) fn refers_to(full: &str, name: &str) -> bool {
     let own = full.rsplit_once(' ').map_or(full, |(_, own)| own);
     let service = match own.rsplit_once('/') {
         Some((service, index)) if index.parse::<ReplicaIndex>().is_ok() => service,

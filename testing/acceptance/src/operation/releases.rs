@@ -30,7 +30,7 @@ pub(super) fn rollback(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
     app.push_release(fleet);
     let endpoint = fleet.addresses()[0];
     let last_migration = || {
-        let JobHistory { runs } = fleet.operator().query("job history shop/migrate").unwrap();
+        let JobHistory { runs } = fleet.operator().query("describe job shop/migrate").unwrap();
         runs.iter().map(|run| run.requested).max()
     };
     let before = last_migration();

@@ -12,7 +12,9 @@ use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::naming::full_name;
 use crate::{connect, output, render};
 
-/// Lists, runs and cancels jobs, and shows their history
+/// Lists, runs and cancels jobs
+///
+/// `icefield describe JOB` shows its last runs, and `icefield logs JOB/ATTEMPT` the output of one attempt.
 #[derive(Debug, Args)]
 pub(crate) struct JobArgs {
     #[command(subcommand)]
@@ -48,17 +50,6 @@ enum JobCommand {
         /// The job
         job: ServiceName,
     },
-    /// Shows the last runs of a job with their attempts, newest first
-    ///
-    /// `icefield logs NAME/ATTEMPT` shows an attempt's output. Each node retains the last ten attempts of a job.
-    History {
-        /// The job
-        job: ServiceName,
-        #[command(flatten)]
-        json: JsonArgs,
-        #[command(flatten)]
-        stale: StaleArgs,
-    },
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, CommandError> {
@@ -71,17 +62,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
             } else {
                 output::print(&render::jobs(&jobs.jobs))?;
                 connect::warn_if_stale(jobs.stale.as_ref());
-            }
-            Ok(0)
-        }
-        JobCommand::History { job, json, stale } => {
-            let client = connect::require_for_read(cluster, *stale)?;
-            let history = runtime.block_on(async { with_hint(&client, client.job(job).await, job).await })?;
-            if json.json {
-                output::json(&history)?;
-            } else {
-                output::print(&render::job_runs(history.job.run.iter().chain(&history.runs)))?;
-                connect::warn_if_stale(history.stale.as_ref());
             }
             Ok(0)
         }
@@ -100,7 +80,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
                 let job = &full_name(&client, job).await?;
                 let run = with_hint(&client, client.run_job(job).await, job).await?.run;
                 if *no_wait {
-                    output::line(&format!("started run {run} of {job}; check it with `icefield job history {job}`"))?;
+                    output::line(&format!("started run {run} of {job}; check it with `icefield describe {job}`"))?;
                     return Ok(0);
                 }
                 follow(&client, job, run, timeout.duration()).await

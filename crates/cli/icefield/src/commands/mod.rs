@@ -12,6 +12,7 @@ pub(crate) mod compile;
 pub(crate) mod completions;
 pub(crate) mod context;
 pub(crate) mod dashboard;
+pub(crate) mod describe;
 #[cfg(feature = "linux")]
 pub(crate) mod dev;
 pub(crate) mod docs;

@@ -13,6 +13,7 @@ use icefield_command::environment::variable;
 use icefield_nix::NixConfig;
 
 pub(crate) use self::detach::detach;
+pub(crate) use self::published::addresses;
 pub(crate) use self::session::{Options, run};
 pub(crate) use self::token::print_token;
 use crate::args::guest::GuestArgs;

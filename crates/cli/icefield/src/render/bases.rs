@@ -66,7 +66,7 @@ pub(crate) fn base_history(history: &BaseHistory) -> String {
 /// Returns a line for each NixOS system deployed to a node.
 pub(crate) fn node_history(history: &NodeHistory) -> String {
     if history.entries.is_empty() {
-        return format!("node {} has no system history yet\n", history.node);
+        return String::new();
     }
     let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "REASON"]);
     for entry in &history.entries {

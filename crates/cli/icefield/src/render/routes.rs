@@ -17,6 +17,17 @@ pub(crate) fn routes(routes: &[RouteStatus]) -> String {
     table.render()
 }
 
+/// Returns a route's service and URL, or why it is not served.
+pub(crate) fn route_line(route: &RouteStatus) -> String {
+    let url = route.url.clone().unwrap_or_else(|| format!("{}{}", route.host, route.path));
+    let note = match (&route.rejection, &route.certificate) {
+        (Some(reason), _) => format!(" (not served: {reason})"),
+        (None, Some(status)) => format!(" (certificate: {})", certificate(status)),
+        (None, None) => String::new(),
+    };
+    format!("{}: {url}{note}", route.service)
+}
+
 /// Returns the section of `status` with the first routes; nothing if there are none.
 pub(crate) fn urls(all: &[RouteStatus]) -> String {
     const MAX_SHOWN: usize = 20;

@@ -31,9 +31,20 @@ impl Table {
 
     /// Returns the table as lines without whitespace at their ends. Columns that are empty below their heading are omitted.
     pub fn render(&self) -> String {
+        self.render_below(1)
+    }
+
+    /// Like [`Self::render`], for a table that was created without headings.
+    pub(crate) fn render_without_headings(&self) -> String {
+        self.render_below(0)
+    }
+
+    fn render_below(&self, headings: usize) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let used: Vec<bool> = (0..columns)
-            .map(|column| self.rows.iter().skip(1).any(|row| row.get(column).is_some_and(|cell| !cell.is_empty())))
+            .map(|column| {
+                self.rows.iter().skip(headings).any(|row| row.get(column).is_some_and(|cell| !cell.is_empty()))
+            })
             .collect();
         let widths: Vec<usize> = (0..columns)
             .map(|column| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| measure_text_width(cell)).max())

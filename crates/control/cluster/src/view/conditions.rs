@@ -391,7 +391,7 @@ fn failed_job(job: &JobStatus) -> Option<Condition> {
     let run = job.last.as_ref().filter(|run| run.outcome == Some(RunOutcome::Failed) && is_current(run.revision))?;
     let message = format!("run {} of job {name} has failed: {}", run.number, run.message);
     let condition = Condition::new(ConditionKind::JobFailed, Ticket, format!("job/{name}"), message);
-    Some(Condition { since: run.ended, ..condition.hint(format!("see `icefield job history {name}`")) })
+    Some(Condition { since: run.ended, ..condition.hint(format!("see `icefield describe {name}`")) })
 }
 
 fn overdue_job(job: &JobStatus, now: Timestamp) -> Option<Condition> {

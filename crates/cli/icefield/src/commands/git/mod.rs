@@ -25,8 +25,6 @@ enum GitCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Prints the cluster's CA certificate, which git needs for HTTPS unless the endpoints use a custom certificate
-    Ca,
     #[cfg(feature = "linux")]
     #[command(flatten)]
     Endpoint(endpoint::EndpointCommand),
@@ -38,10 +36,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             let found = connect::runtime()?.block_on(connect::require(cluster)?.call(ListRepositories, [], &()))?;
             if json.json { output::json(&found) } else { output::print(&render::repositories(&found.repositories)) }
                 .map(|()| 0)
-        }
-        GitCommand::Ca => {
-            let trust = connect::runtime()?.block_on(connect::require(cluster)?.trust())?;
-            output::content(&trust.bundle.to_pem()).map(|()| 0)
         }
         #[cfg(feature = "linux")]
         GitCommand::Endpoint(command) => endpoint::run(cluster, command),

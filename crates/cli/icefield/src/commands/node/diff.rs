@@ -17,7 +17,7 @@ use crate::{connect, output, render};
 pub(crate) struct DiffArgs {
     /// The node
     node: Name,
-    /// The number of the first generation; `icefield node history` and `icefield events` show the numbers
+    /// The number of the first generation; `icefield describe NODE` and `icefield events` show the numbers
     #[arg(value_name = "GEN1")]
     old: GenerationNumber,
     /// The number of the second generation

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use icefield_api::operations::ListBackups;
-use icefield_api::{BackupStatus, ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
+use icefield_api::{BackupStatus, ErrorCode, NodeAction, NodeState, NodeStatus};
 use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_spec::{BackupTarget, Name};
@@ -50,15 +50,6 @@ enum NodeCommand {
     Uncordon {
         /// The node
         node: Name,
-    },
-    /// Shows the NixOS systems deployed to a node, and the outcome of each
-    History {
-        /// The node
-        node: Name,
-        #[command(flatten)]
-        json: JsonArgs,
-        #[command(flatten)]
-        stale: StaleArgs,
     },
     /// Rolls a node back to its last good NixOS system
     ///
@@ -107,16 +98,6 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
             }
             return Ok(0);
         }
-        NodeCommand::History { node, json, stale } => {
-            let history = runtime.block_on(history(&client.stale(stale.stale), node))?;
-            if json.json {
-                output::json(&history)?;
-            } else {
-                output::print(&render::node_history(&history))?;
-                connect::warn_if_stale(history.stale.as_ref());
-            }
-            return Ok(0);
-        }
         NodeCommand::Show(arguments) => return show::run(&client, arguments),
         NodeCommand::Diff(arguments) => return diff::run(&client, arguments),
         NodeCommand::Drain(arguments) => return runtime.block_on(drain::run(&client, arguments)),
@@ -127,7 +108,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
     };
     let status = runtime.block_on(request_action(&client, node, action))?;
     if action == NodeAction::Rollback {
-        output::line(&format!("node {node} is rolling back; check the result with `icefield node history {node}`"))?;
+        output::line(&format!("node {node} is rolling back; check the result with `icefield describe node {node}`"))?;
     } else {
         print_state(&status)?;
     }
@@ -190,10 +171,6 @@ pub(super) async fn request_action(
     action: NodeAction,
 ) -> Result<NodeStatus, CommandError> {
     with_hint(client, node, client.node(node, action).await).await
-}
-
-async fn history(client: &Client, node: &Name) -> Result<NodeHistory, CommandError> {
-    with_hint(client, node, client.node_history(node).await).await
 }
 
 /// Adds a spelling suggestion to a node-not-found error.

@@ -47,7 +47,7 @@ pub enum NodeRejection {
         node: Name,
     },
     /// The node has no earlier system that worked.
-    #[error("node {node} has no known-good system to roll back to; see `icefield node history {node}`")]
+    #[error("node {node} has no known-good system to roll back to; see `icefield describe node {node}`")]
     NoGoodSystem {
         /// The node named in the rejected command.
         node: Name,
