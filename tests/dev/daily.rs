@@ -3,7 +3,8 @@
 use std::fs;
 use std::process::Child;
 
-use icefield_lab::{require, wait_for};
+use icefield_lab::cluster::wait_for;
+use icefield_lab::require;
 
 use crate::common::{DevCluster, TestEnvironment, all_healthy, assert_has, get};
 
@@ -87,7 +88,7 @@ web("local")
 fn another_gateway_takes_over_localhost() {
     require::program("python3");
     let environment = TestEnvironment::without_waits();
-    let port = icefield_lab::reserved_port();
+    let port = 18_480;
     let services = format!(
         r#"
 service("web", run = exec(["python3", "web.py"], package = directory(".")), replicas = 2, spread = [spread("node")],
@@ -105,6 +106,43 @@ gateway("public", http = {port}, routes = [route("localhost", to = "web")])
         cluster.until("all is healthy", |status| {
             all_healthy(status) && status["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready")
         });
+    }
+    cluster.stop();
+}
+
+#[test]
+fn the_commands_of_other_tools_work() {
+    let environment = TestEnvironment::without_waits();
+    let workloads = r#"
+service("web", run = exec(["sh", "-c", "echo serving $V; exec sleep 999"]), env = {"V": var("v", default = "one")},
+    volumes = {"data": volume()})
+job("report", run = exec(["echo", "all is well"]))
+"#;
+    let file = environment.write("icefield.star", &format!("{NODES}{workloads}"));
+    let cluster = DevCluster::start(&environment, &file, None);
+    let ok = |line: &str| environment.ok(line.split(' '));
+    assert_has(&ok("describe web"), &["V=one", "web/0", "healthy", "LAST BACKUP", "LAST EVENTS", "web/0> serving one"]);
+    assert_has(&ok("describe report"), &["succeeded", "> all is well"]);
+    assert_has(&ok("describe volume web/0"), &["data", "used"]);
+    assert_has(&(ok("describe a") + &ok("describe node b")), &["ready", "web/0"]);
+    assert_has(&environment.run(["describe", "wbe"]).stderr, &["did you mean `icefield describe web`?"]);
+
+    assert_has(&ok("scale web 2"), &["2"]);
+    assert_has(&ok("get services"), &["2/2"]);
+    ok("apply -f icefield.star -y -D v=two");
+    assert_eq!(ok("exec web printenv -0 V"), "two\0");
+    ok("rollback web");
+    ok("restart web");
+    assert_eq!(ok("exec web -- printenv V"), "one\n");
+    let script = fs::File::open(environment.write("script", "echo $((6 * 7))")).unwrap();
+    assert_eq!(environment.command().args(["exec", "web"]).stdin(script).output().unwrap().stdout, b"42\n");
+    let refused = environment.run(["secret", "set", "KEY=hunter2"]).stderr;
+    assert!(refused.contains("`icefield secret set KEY`") && !refused.contains("hunter2"), "{refused}");
+
+    for (typed, expected) in [("logs w", "web"), ("node drain b", "b"), ("describe rep", "report")] {
+        let mut shell = environment.command();
+        shell.env("ICEFIELD_COMPLETE", "fish").args(["--", "icefield"]).args(typed.split(' '));
+        assert_eq!(crate::common::output(&mut shell).trim(), expected);
     }
     cluster.stop();
 }

@@ -1,16 +1,16 @@
 use std::ffi::OsString;
 use std::sync::LazyLock;
 
-use clap::error::ContextKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 
 use crate::args::ClusterArgs;
-use crate::command_groups::group_commands_in_help;
+use crate::command_groups::{group_commands_in_help, shorten_help};
 use crate::environment::ignore_empty_env_vars;
 use crate::platform::{Delegation, Platform, unsupported};
-use crate::{addon, commands};
+use crate::{addon, commands, guesses};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
                           4 rollout still in progress (`apply`, `dev --detach`), 130 Ctrl-C";
@@ -39,7 +39,15 @@ impl Cli {
     /// The arguments are wrong, or ask for help or the version. The error prints the message.
     pub(crate) fn from_command_line(command_line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut program = group_commands_in_help(ignore_empty_env_vars(Self::command()));
-        let mut matches = program.try_get_matches_from_mut(command_line).map_err(explain_linux_only)?;
+        let mut command_line = command_line.into_iter();
+        let name = command_line.next();
+        let arguments = guesses::interpret(&program, command_line.collect())
+            .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, text))?;
+        if !arguments.iter().any(|word| word == "--help" || word == "help") {
+            program = shorten_help(program);
+        }
+        let mut matches =
+            program.try_get_matches_from_mut(name.into_iter().chain(arguments)).map_err(explain_linux_only)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program))
     }
 
@@ -65,7 +73,7 @@ impl Cli {
             Command::Whoami(arguments) => commands::context::whoami(cluster, &arguments),
             Command::Context(arguments) => commands::context::run(cluster, &arguments),
             Command::Import(arguments) => commands::import::run(&arguments),
-            Command::Completions(arguments) => commands::completions::run(&arguments, Self::command()),
+            Command::Completions(arguments) => commands::completions::run(&arguments),
             Command::Status(arguments) => commands::status::run(cluster, &arguments),
             Command::Describe(arguments) => commands::describe::run(cluster, &arguments),
             Command::Logs(arguments) => commands::logs::run(cluster, &arguments),
@@ -207,6 +215,16 @@ mod tests {
     #[test]
     fn the_definitions_agree_with_each_other() {
         Cli::command().debug_assert();
+    }
+
+    /// kubectl has 93. A new command must replace another.
+    #[test]
+    fn there_are_at_most_132_commands() {
+        fn count(command: &clap::Command) -> usize {
+            let shown = command.get_subcommands().filter(|command| !command.is_hide_set());
+            shown.map(count).sum::<usize>().max(1)
+        }
+        assert!(count(&Cli::command()) <= 132, "{}", count(&Cli::command()));
     }
 
     /// A heading applies to all options that are declared after it, so those of builds with Nix come last.

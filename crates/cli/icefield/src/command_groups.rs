@@ -1,6 +1,6 @@
 use std::fmt::Write as _;
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// The top-level commands by group, most used first.
 pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
@@ -9,12 +9,9 @@ pub(crate) const GROUPS: [(&str, &[&str]); 7] = [
         "Inspect and debug",
         &["status", "describe", "logs", "events", "explain", "top", "dashboard", "exec", "run", "cp", "port-forward"],
     ),
-    (
-        "Manage",
-        &["service", "job", "route", "secret", "volume", "backup", "stack", "node", "machine", "cluster", "auth"],
-    ),
-    ("Setup", &["init", "install", "server", "agent", "git", "gitops"]),
-    ("Login", &["login", "logout", "whoami", "context"]),
+    ("Manage", &["service", "job", "route", "secret", "volume", "backup", "stack", "node", "cluster"]),
+    ("Setup", &["init", "install", "machine", "server", "agent", "git", "gitops"]),
+    ("Access", &["login", "logout", "whoami", "context", "auth"]),
     ("Tools", &["docs", "library", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];
@@ -48,6 +45,38 @@ pub(crate) fn group_commands_in_help(program: Command) -> Command {
     program.help_template(template)
 }
 
+/// The subcommands that few users need, by their parents.
+const EXPERT_COMMANDS: [(&str, &[&str]); 7] = [
+    ("backup", &["credentials"]),
+    ("cluster", &["metrics", "promote", "rebalance", "recover", "restore"]),
+    ("git", &["keys"]),
+    ("machine", &["autoscale", "join", "seed", "serve"]),
+    ("node", &["diff", "show"]),
+    ("service", &["forecast", "replay"]),
+    ("volume", &["detach", "release", "resume", "use"]),
+];
+
+/// The headings of the options that few users need.
+const EXPERT_HEADINGS: [&str; 3] = ["Building", "Compose projects", "Other platforms"];
+
+/// Hides the commands and options for experts. They still work, and `--help` shows them.
+pub(crate) fn shorten_help(program: Command) -> Command {
+    fn hide_options(command: Command) -> Command {
+        let hide = |option: Arg| {
+            let is_expert = option.get_help_heading().is_some_and(|heading| EXPERT_HEADINGS.contains(&heading));
+            if is_expert || option.get_id() == "stale" { option.hide_short_help(true) } else { option }
+        };
+        command.mut_args(hide).mut_subcommands(hide_options)
+    }
+    hide_options(program).mut_subcommands(|parent| {
+        let Some((_, experts)) = EXPERT_COMMANDS.iter().find(|(name, _)| *name == parent.get_name()) else {
+            return parent;
+        };
+        let hide = |command: Command| if experts.contains(&command.get_name()) { command.hide(true) } else { command };
+        parent.mut_subcommands(hide).after_help(format!("--help also shows: {}", experts.join(", ")))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -65,6 +94,20 @@ mod tests {
         let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         assert_eq!(grouped.iter().copied().collect::<BTreeSet<_>>(), shown);
         assert_eq!(grouped.len(), shown.len(), "a command is in two groups");
+    }
+
+    #[test]
+    fn only_the_long_help_is_for_experts() {
+        let help = |words: &str| Cli::from_command_line(words.split(' ').map(Into::into)).unwrap_err().to_string();
+        for (command, expert) in [("icefield apply", "--nixpkgs"), ("icefield volume", "  detach")] {
+            assert!(!help(&format!("{command} -h")).contains(expert), "{command}");
+            assert!(help(&format!("{command} --help")).contains(expert), "{command}");
+        }
+        let program = Cli::command();
+        for (parent, experts) in EXPERT_COMMANDS {
+            let parent = program.find_subcommand(parent).unwrap();
+            assert!(experts.iter().all(|name| parent.find_subcommand(name).is_some()), "{experts:?}");
+        }
     }
 
     #[test]

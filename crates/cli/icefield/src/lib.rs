@@ -25,6 +25,7 @@ pub mod daemon;
 mod dev;
 pub mod environment;
 mod event_filter;
+mod guesses;
 #[cfg(feature = "linux")]
 mod hardening;
 pub mod open_files;
@@ -88,6 +89,7 @@ pub fn main() -> ExitCode {
         Some(first) if first == *icefield_gitops::Listener::ENTRY => return finish(git_listener(arguments)),
         _ => {}
     }
+    commands::completions::answer_shell();
     if let Err(error) = addon::dispatch() {
         return finish(Err(error));
     }

@@ -125,8 +125,10 @@ impl<'c, 'v> Call<'c, 'v> {
         let known = self.doc.parameters.iter().map(|parameter| parameter.name);
         let is_of_service = SERVICE.doc.parameters.iter().any(|parameter| parameter.name == name);
         let help = match nearest(name, known.clone()) {
-            _ if name == "image" && known.clone().any(|name| name == "run") => {
-                "write run = container(\"IMAGE\")".to_owned()
+            _ if ["service", "job"].contains(&self.doc.name)
+                && let Some(hint) = crate::other_tools::argument_hint(name) =>
+            {
+                hint.to_owned()
             }
             _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => {
                 "time is an argument of base()".to_owned()

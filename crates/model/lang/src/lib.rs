@@ -57,6 +57,7 @@ mod loader;
 mod module;
 mod names;
 mod nesting;
+mod other_tools;
 mod reference;
 mod report;
 mod resume;

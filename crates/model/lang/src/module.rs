@@ -17,6 +17,7 @@ use crate::loaded::{Loaded, has_symbol, with_placeholders};
 use crate::loader::{InvalidPath, resolve};
 use crate::names::undefined;
 use crate::nesting::{MAX_BRACKETS, brackets};
+use crate::other_tools::function_hint;
 use crate::resume::remaining_statements;
 use crate::session::Session;
 use crate::source::{Source, dialect, range};
@@ -141,6 +142,12 @@ impl<'a> Modules<'a> {
             let known = used.known.iter().copied().chain(self.global_names.iter().map(String::as_str));
             let help = match (used.name, nearest(used.name, known)) {
                 ("null" | "nil", _) => Some("the null value is None".to_owned()),
+                (name, near)
+                    if near.is_none_or(|near| self.global_names.contains(near))
+                        && let Some(hint) = function_hint(name) =>
+                {
+                    Some(hint)
+                }
                 (_, Some(near)) => Some(format!("did you mean {near:?}?")),
                 (_, None) => Some("define it first, load() it, or quote it if it is a string".to_owned()),
             };

@@ -33,12 +33,13 @@ pub(crate) struct SecretArgs {
 
 #[derive(Debug, Subcommand)]
 enum SecretCommand {
-    /// Sets a secret from a file, or from stdin without the trailing newline
+    /// Sets a secret from a hidden prompt, a file, or stdin without the trailing newline
     ///
     /// The new value is rolled out to the services that use it, following their update policy, and is rolled back on failure.
     Set {
         /// The secret's name
-        name: SecretName,
+        // Not a `SecretName`: clap would print an invalid one, which may be NAME=VALUE.
+        name: String,
         /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
@@ -107,7 +108,8 @@ pub(crate) async fn execute(client: &Client, arguments: &SecretArgs) -> Result<u
             return import(client, file, namespace.clone(), team.clone()).await;
         }
         SecretCommand::Set { name, namespace, team, file } => {
-            let value = value(file.as_ref())?;
+            let name = &parse_name(name)?;
+            let value = value(name, file.as_ref())?;
             let namespace = resolve_namespace(client, namespace.clone()).await?;
             let request = SecretRequest { name: name.clone(), namespace, team: team.clone(), value };
             let response = client.set_secret(&request).await?;
@@ -217,13 +219,28 @@ async fn resolve_namespace(client: &Client, namespace: Option<Name>) -> Result<O
     Ok(own.pop_first().filter(|_| own.is_empty()))
 }
 
+fn parse_name(text: &str) -> Result<SecretName, CommandError> {
+    if let Some((name, _)) = text.split_once('=') {
+        return Err(CommandError::new(
+            "a value on the command line would stay in the shell's history; nothing was set",
+        )
+        .hint(format!("run `icefield secret set {name}`, which asks for it, or `icefield secret import .env`")));
+    }
+    SecretName::new(text).map_err(|error| CommandError::new(error.to_string()))
+}
+
 /// Reads the value to set.
-fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
+fn value(name: &SecretName, file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
     let mut bytes = match file {
         Some(path) => std::fs::read(path)
             .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?,
+        None if std::io::stdin().is_terminal() && Term::stderr().is_term() => {
+            connect::announce_target();
+            Term::stderr().write_str(&format!("Value of {name}: "))?;
+            Term::stderr().read_secure_line()?.into_bytes()
+        }
         None if std::io::stdin().is_terminal() => {
-            return Err(CommandError::new("refusing to read a secret from the terminal, where it would be visible")
+            return Err(CommandError::new("cannot prompt for the value: stderr is not a terminal")
                 .hint("pipe it in, as in `pass show db | icefield secret set NAME`, or use --file FILE"));
         }
         None => {

@@ -81,7 +81,7 @@ mod tests {
             "check [OPTIONS] [FILE]",
             "login [OPTIONS] [URL]...",
             "node <COMMAND>",
-            "exec [OPTIONS] <SERVICE[/N]> -- <COMMAND>...",
+            "exec [OPTIONS] <SERVICE[/N]> [COMMAND]...",
         ] {
             assert!(page.contains(&format!(" {usage}`")), "{usage}");
         }

@@ -43,9 +43,9 @@ pub(super) const CPU: ParameterDoc = optional(
 pub(super) const MEMORY: ParameterDoc = optional(
     "memory",
     "\"256MiB\"",
-    "\"64MiB\"",
-    "Memory reserved for each replica or run, and its limit. Without it there is no limit, except for VMs and under a memory quota, which \
-     get 256MiB. For a service also auto().",
+    "None",
+    "Memory reserved for each replica or run, and its limit. Without it, 64MiB are reserved and there is no limit; VMs, and replicas under a \
+     memory quota, get 256MiB. For a service also auto().",
 );
 pub(super) const MEMORY_LIMIT: ParameterDoc = optional(
     "memory_limit",
@@ -204,6 +204,11 @@ fn user(arg: &Arg<'_, '_>) -> Option<SystemUser> {
 }
 
 fn ports(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, Port>> {
+    if arg.is_list() {
+        let help =
+            "write ports = {\"http\": 80}; for Compose's \"8080:80\", also write container(publish = {\"http\": 8080})";
+        return arg.reject("ports is a dict, which gives each port a name", help.to_owned());
+    }
     let entries = arg.entries(|key, value| {
         let name = value.key(key).as_name(key);
         name.zip(port(value))

@@ -20,9 +20,9 @@ use crate::{connect, output};
 /// its children are killed when `icefield exec` exits. The exit code is the command's; 128 + N if it was killed by signal N, and 127 if it
 /// could not be started.
 ///
-///   icefield exec web/3 -- ls -l             one replica
-///   icefield exec -it web -- sh              a shell, beside any healthy replica
-///   icefield exec -i db -- psql < dump.sql   with input from a file
+///   icefield exec web                     a shell, beside any healthy replica
+///   icefield exec web/3 ls -l             one replica
+///   icefield exec -i db psql < dump.sql   with input from a file
 #[derive(Debug, Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct ExecArgs {
@@ -35,8 +35,8 @@ pub(crate) struct ExecArgs {
     /// Allocate a TTY, if run from a terminal
     #[arg(short, long)]
     tty: bool,
-    /// The program and its arguments
-    #[arg(value_name = "COMMAND", required = true, last = true)]
+    /// The program and its arguments; by default an interactive shell
+    #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     command: Vec<String>,
 }
 
@@ -53,13 +53,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExecArgs) -> Result<u8, Com
 }
 
 async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> Result<u8, CommandError> {
-    let has_terminal = arguments.tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    let request = SessionRequest::Exec {
-        command: arguments.command.clone(),
-        input: arguments.interactive,
-        terminal: has_terminal.then(terminal::describe),
-    };
-    run_session(client, replica, &request, (has_terminal, arguments.interactive)).await
+    const SHELL: [&str; 3] = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
+    let is_shell = arguments.command.is_empty();
+    let command = if is_shell { SHELL.map(String::from).into() } else { arguments.command.clone() };
+    let input = arguments.interactive || is_shell;
+    let has_terminal = (arguments.tty || is_shell) && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    let request = SessionRequest::Exec { command, input, terminal: has_terminal.then(terminal::describe) };
+    run_session(client, replica, &request, (has_terminal, input)).await
 }
 
 /// Connects a command in `replica` to the streams of this process, and returns its exit code.

@@ -45,7 +45,7 @@ pub(crate) struct RunArgs {
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
     /// The command and its arguments
-    #[arg(value_name = "COMMAND", required_unless_present = "entrypoint", last = true)]
+    #[arg(value_name = "COMMAND", required_unless_present = "entrypoint", trailing_var_arg = true)]
     command: Vec<String>,
 }
 
