@@ -117,6 +117,18 @@ impl Git {
         Ok(stdout.lines().filter_map(|line| line.strip_suffix(" commit")?.parse().ok()).collect())
     }
 
+    /// Returns the beginning of a commit's message; `None` if it cannot be read.
+    pub(crate) fn subject(&self, commit: &CommitId) -> Option<icefield_api::Line> {
+        let command = self.command([
+            "rev-list",
+            "--max-count=1",
+            "--no-commit-header",
+            "--format=%<(120,trunc)%s",
+            commit.as_str(),
+        ]);
+        Some(run(command, &[], "read the commit").ok()?.trim().into())
+    }
+
     /// Returns true if all objects that can be reached from `commit` exist.
     pub(crate) fn is_connected(&self, commit: &CommitId) -> io::Result<bool> {
         Ok(output(&mut self.command(["rev-list", "--objects", "--quiet", commit.as_str()]), &[])?.status.success())

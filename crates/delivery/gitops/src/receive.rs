@@ -380,7 +380,13 @@ impl Push<'_> {
         let source = to.map(|commit| (commit, git));
         let deploy =
             Deploy { branch, stack, source, options: &self.options, lease: locked.lease(), progress: self.progress };
-        self.deployer.deploy(&deploy)?;
+        let deployed = self.deployer.deploy(&deploy);
+        let log = self.progress.take_log();
+        if let Some(commit) = to.filter(|_| !self.options.dry_run) {
+            let error = deployed.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            locked.record_log(branch, commit, deployed.is_ok(), log + &error);
+        }
+        deployed?;
         if self.options.dry_run {
             return Ok(RefStatus::DryRun);
         }

@@ -129,6 +129,11 @@ impl<'a> LockedRepository<'a> {
         Ok(self.change(RepositoryStep::Move { branch: branch.clone(), to: to.cloned() })?)
     }
 
+    /// Keeps the output of a push for the dashboard. The pusher has seen it, so a failure does not matter.
+    pub(crate) fn record_log(&mut self, branch: &BranchName, commit: &CommitId, succeeded: bool, text: String) {
+        let _ = self.change(RepositoryStep::Record { branch: branch.clone(), commit: commit.clone(), succeeded, text });
+    }
+
     /// Creates, moves or deletes a tag.
     pub(crate) fn move_tag(&mut self, tag: TagName, to: Option<CommitId>) -> Result<(), PushError> {
         Ok(self.change(RepositoryStep::Tag { tag, to })?)

@@ -47,7 +47,7 @@ pub use delivery::gitops::{
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
     BuildSessionRequest, GitCertificate, GitCertificateRequest, GitCredential, GitLease, GitUser, HostKeySeed,
-    PendingBranchUpdate, Repositories, Repository, RepositoryChange, RepositoryStep, StoredPack,
+    PendingBranchUpdate, PushLog, Repositories, Repository, RepositoryChange, RepositoryStep, StoredPack,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{

@@ -167,7 +167,8 @@ impl Pipeline<'_> {
             None => Spec::empty(self.session.wait(applied_spec(self.client))?.cluster),
         };
         let commit = source.map(|(commit, _)| commit.clone());
-        let stack = Some(Stack { name: name.clone(), commit, variables, withdraws: false });
+        let message = source.and_then(|(commit, git)| git.subject(commit));
+        let stack = Some(Stack { name: name.clone(), commit, message, variables, withdraws: false });
         let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let plan = self.plan(&request)?;
         if let Some(warning) = restart_warning(&request.spec) {

@@ -37,7 +37,7 @@ pub(super) struct WaitOptions {
 pub(super) fn rollback_request(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
-    let stack = Stack { name: stack.name.clone(), commit, variables, withdraws: true };
+    let stack = Stack { commit, variables, withdraws: true, ..Stack::new(stack.name.clone()) };
     ApplyRequest { stack: Some(stack), ..ApplyRequest::unconditional(spec) }
 }
 

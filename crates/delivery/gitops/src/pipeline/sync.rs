@@ -150,7 +150,12 @@ impl SyncRun<'_> {
             Commit { stack: self.stack, branch: &config.branch, directory: &config.directory, variables, pull: false };
         let mut spec = pipeline.build(&source, &mut checkout, false)?;
         let stack = self.stack.cloned().map(Stack::new);
-        let stack = stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
+        let stack = stack.map(|new| Stack {
+            commit: Some(commit.clone()),
+            message: remote.git.subject(&commit),
+            variables: variables.clone(),
+            ..new
+        });
         let mut edits = pinned_digests(&mut spec);
         let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let mut plan = pipeline.plan(&request)?;

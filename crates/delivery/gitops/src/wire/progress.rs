@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use icefield_api::PushLog;
 use parking_lot::Mutex;
 
 use super::packet::{FLUSH, MAX_PAYLOAD, packet};
@@ -22,12 +23,14 @@ pub struct Progress {
     is_finished: Arc<Mutex<bool>>,
     /// Set when the client has disconnected.
     stop: Arc<AtomicBool>,
+    /// The last messages.
+    log: Arc<Mutex<String>>,
 }
 
 impl Progress {
     /// Begins the response.
     pub(crate) fn start(has_sideband: bool, stop: Arc<AtomicBool>) -> Self {
-        let progress = Self { has_sideband, is_finished: Arc::default(), stop };
+        let progress = Self { has_sideband, is_finished: Arc::default(), stop, log: Arc::default() };
         let alive = progress.clone();
         std::thread::spawn(move || {
             while alive.has_sideband && !alive.stop.load(Ordering::Relaxed) {
@@ -40,9 +43,18 @@ impl Progress {
 
     /// Shows a message to the pusher. Control characters must already be stripped from untrusted text.
     pub fn notify(&self, text: &str) {
+        let line = format!("{}\n", text.trim_end());
         if self.has_sideband {
-            self.write(&sideband(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
+            self.write(&sideband(MESSAGES, line.as_bytes()), false);
         }
+        let mut log = self.log.lock();
+        log.push_str(&line);
+        PushLog::truncate(&mut log);
+    }
+
+    /// Returns the last messages since the previous call.
+    pub(crate) fn take_log(&self) -> String {
+        std::mem::take(&mut self.log.lock())
     }
 
     /// Sends the status report, which completes the response.

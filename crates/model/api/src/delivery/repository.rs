@@ -1,4 +1,5 @@
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use icefield_pki::SigningRequest;
 use icefield_spec::{Millis, Name, RepositoryName, StorePath, Timestamp};
@@ -28,6 +29,41 @@ pub struct Repository {
     /// The branch update whose deployment is still in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_update: Option<PendingBranchUpdate>,
+    /// The output of the last pushes, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<Arc<PushLog>>,
+}
+
+/// The output of the build and the rollout of one pushed branch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PushLog {
+    /// The time when the push ended, in Unix milliseconds.
+    pub at: Timestamp,
+    /// The user who pushed: `user anna`.
+    pub by: String,
+    /// The pushed branch.
+    pub branch: BranchName,
+    /// The pushed commit.
+    pub commit: CommitId,
+    /// True if the push was accepted.
+    pub succeeded: bool,
+    /// The end of the output, of at most [`Self::MAX_BYTES`].
+    pub text: String,
+}
+
+impl PushLog {
+    /// The maximum length of the text. Every server holds it in memory.
+    pub const MAX_BYTES: usize = 16 << 10;
+    /// The number of logs that a repository keeps.
+    pub const KEPT: usize = 5;
+
+    /// Shortens `text` to its last whole lines that fit.
+    pub fn truncate(text: &mut String) {
+        if let Some(excess) = text.len().checked_sub(Self::MAX_BYTES).filter(|excess| *excess > 0) {
+            let start = text.ceil_char_boundary(excess);
+            text.drain(..text[start..].find('\n').map_or(start, |end| start + end + 1));
+        }
+    }
 }
 
 /// A commit that is deployed before its branch moves. It lets the leader undo a push that was interrupted in between.
@@ -112,6 +148,17 @@ pub enum RepositoryStep {
     },
     /// Resolves the pending update of a push that lost its lease. If its commit is applied, the branch moves there.
     Settle,
+    /// Adds a [`PushLog`].
+    Record {
+        /// The pushed branch.
+        branch: BranchName,
+        /// The pushed commit.
+        commit: CommitId,
+        /// True if the push was accepted.
+        succeeded: bool,
+        /// The output.
+        text: String,
+    },
     /// Creates, moves or deletes a tag.
     Tag {
         /// The tag being updated.

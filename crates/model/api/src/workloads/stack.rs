@@ -5,7 +5,7 @@ use icefield_spec::{ServiceName, Spec, StackName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, HistoryEntry, StateVersion};
+use crate::{BranchName, CommitId, HistoryEntry, Line, StateVersion};
 
 /// The stack that an apply replaces, if that is not the fleet's. A spec without services, jobs and log sinks removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,6 +16,9 @@ pub struct Stack {
     /// The commit that the spec was made from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitId>,
+    /// The first line of that commit's message. Without it, that of an earlier release of the commit is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Line>,
     /// The values that `var()` had. They are kept for the next push.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
@@ -30,7 +33,7 @@ impl Stack {
 
     /// Creates the stack `name` for a spec that comes from no commit.
     pub const fn new(name: StackName) -> Self {
-        Self { name, commit: None, variables: BTreeMap::new(), withdraws: false }
+        Self { name, commit: None, message: None, variables: BTreeMap::new(), withdraws: false }
     }
 }
 
@@ -42,6 +45,9 @@ pub struct Release {
     /// The git commit that the release was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitId>,
+    /// The first line of that commit's message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Line>,
     /// The branch of the cluster's repository that the commit was pushed to; absent if the release came another way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub branch: Option<BranchName>,
@@ -97,6 +103,9 @@ pub struct StackStatus {
     pub entry: HistoryEntry,
     /// The commit that the release was built from.
     pub commit: Option<CommitId>,
+    /// The first line of that commit's message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Line>,
     /// The branch of the cluster's repository that the commit was pushed to.
     pub branch: Option<BranchName>,
     /// The version of the release that a rollback would apply.

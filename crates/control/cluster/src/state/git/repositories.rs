@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    BranchName, CommitId, GitLease, PendingBranchUpdate, Repository, RepositoryChange, RepositoryStep, Stack,
+    BranchName, CommitId, GitLease, PendingBranchUpdate, PushLog, Repository, RepositoryChange, RepositoryStep, Stack,
     StoredPack,
 };
 use icefield_spec::{Bytes, PushPolicy, RepositoryName, Spec, StackName, Timestamp};
@@ -82,6 +82,13 @@ impl State {
                     return Err(GitRejection::Branches { limit: MAX_BRANCHES as u32 });
                 }
             }
+            (RepositoryStep::Record { branch, commit, succeeded, mut text }, Some(0)) => {
+                PushLog::truncate(&mut text);
+                // A step may be repeated.
+                repository.logs.retain(|log| (&log.commit, &log.text) != (&commit, &text));
+                repository.logs.insert(0, Arc::new(PushLog { at, by: by.to_owned(), branch, commit, succeeded, text }));
+                repository.logs.truncate(PushLog::KEPT);
+            }
             (RepositoryStep::Tag { tag, to }, Some(0)) => {
                 match to {
                     Some(object) => repository.tags.insert(tag, object),
@@ -148,7 +155,7 @@ impl State {
         let whole = self.with_stack(Some(&stack), Spec::clone(&spec)).ok()?;
         let (commit, variables) =
             before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
-        let stack = Stack { name: stack, commit, variables, withdraws: true };
+        let stack = Stack { commit, variables, withdraws: true, ..Stack::new(stack) };
         whole.validate_stack_change(Some(&stack.name)).is_empty().then_some(Command::Declare {
             at,
             stack,

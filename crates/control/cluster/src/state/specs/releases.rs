@@ -42,7 +42,7 @@ impl RetainedReleases {
 
     /// Adds a release, unless it is the current one. Returns true if it is added.
     fn add(&mut self, stack: Stack, branch: Option<BranchName>, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
-        let Stack { name, commit, variables, withdraws } = stack;
+        let Stack { name, commit, message, variables, withdraws } = stack;
         let releases = Arc::make_mut(self.0.entry(name).or_default());
         if let Some(current) = releases.first().cloned() {
             if (&current.spec, &current.commit, &current.variables) == (&spec, &commit, &variables) {
@@ -53,8 +53,9 @@ impl RetainedReleases {
                 same.for_each(|release| release.withdrawn = true);
             }
         }
+        let message = message.or_else(|| releases.iter().find(|release| release.commit == commit)?.message.clone());
         releases.retain(|release| (&release.spec, &release.commit) != (&spec, &commit));
-        releases.insert(0, Release { entry, commit, branch, variables, withdrawn: false, spec });
+        releases.insert(0, Release { entry, commit, message, branch, variables, withdrawn: false, spec });
         let mut bytes = 0;
         let fitting = releases.iter().take_while(|release| {
             bytes += serde_json::to_string(&release.spec).map_or(MAX_BYTES, |text| text.len());

@@ -39,6 +39,7 @@ fn stack_status(name: &StackName, releases: &[Release]) -> Option<StackStatus> {
         name: name.clone(),
         entry: current.entry.clone(),
         commit: current.commit.clone(),
+        message: current.message.clone(),
         branch: current.branch.clone(),
         previous: Release::previous(releases).map(|release| release.entry.version),
         services: current.spec.services.keys().cloned().collect(),
