@@ -87,6 +87,14 @@ mod platforms {
     }
 
     #[test]
+    fn an_operator_and_a_team_member_do_their_daily_work() {
+        require::programs(&["chromium", "node", "restic"]);
+        let mut cluster = LocalCluster::start();
+        cluster.join(&["n1", "n2"]);
+        run_script("daily.mjs", &cluster.environment, &[&cluster.url("s1")]);
+    }
+
+    #[test]
     fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
         let cluster = cluster_for_sso();
         run_script("sso.mjs", &cluster.environment, &[&cluster.url("s1")]);

@@ -1,6 +1,6 @@
 // All events, and the audit log for admins.
 
-import { call, live, repeat, session, watch } from "./api.js";
+import { call, isAdmin, live, repeat, watch } from "./api.js";
 import { timeline } from "./chart.js";
 import { card, fill, h, table } from "./dom.js";
 import * as format from "./format.js";
@@ -9,7 +9,6 @@ const ROWS = 200;
 
 export function activityPage(signal) {
   const [events, changes, audit] = [h("ol.timeline.scrolls", { tabindex: 0, "aria-label": "Events" }), h("div.stack"), h("div.stack")];
-  const isAdmin = session.caller.role === "admin";
   const search = h("input", { type: "search", placeholder: "User, service or text", "aria-label": "Filter the activity", oninput: () => render() });
   let entries = [];
   function render() {
@@ -23,11 +22,11 @@ export function activityPage(signal) {
     fill(audit, table("Requests", ["Time", "User", "Operation", "~Subject", "Outcome", "~From"], rows));
   }
   const reload = repeat(signal, 10_000, async () => {
-    if (isAdmin) entries = [...entries, ...(await call(`audit?after=${entries.at(-1)?.number ?? 0}`, { signal })).entries].slice(-10_000);
+    if (isAdmin()) entries = [...entries, ...(await call(`audit?after=${entries.at(-1)?.number ?? 0}`, { signal })).entries].slice(-10_000);
     render();
   });
   let known;
   watch(signal, () => known !== (known = live.events) && (render(), reload()));
   return [h("div.row.apart", h("h1", "Activity"), search),
-    card("Events", null, events), card("Changes by user", null, changes), isAdmin && card("Audit log", null, audit)];
+    card("Events", null, events), card("Changes by user", null, changes), isAdmin() && card("Audit log", null, audit)];
 }

@@ -13,12 +13,13 @@ export const session = {
 
 /** Returns true if the caller may change what it sees. The servers show a user with namespaces nothing outside them. */
 export const mayChange = () => session.caller.role !== "viewer";
+export const isAdmin = () => session.caller.role === "admin";
 
 /** Sends a request, with `body` as JSON if there is one. Throws an error with the server's message, `details` and `status`. */
-export async function request(path, { body, signal = AbortSignal.timeout(70_000) } = {}) {
+export async function request(path, { body, method, signal = AbortSignal.timeout(70_000) } = {}) {
   const headers = session.token ? { Authorization: `Bearer ${session.token}` } : {};
   const posting = body === undefined ? {} : { method: "POST", body: JSON.stringify(body), headers: { ...headers, "Content-Type": "application/json" } };
-  const response = await fetch(`v1/${path}`, { headers, signal, cache: "no-store", ...posting });
+  const response = await fetch(`v1/${path}`, { method, headers, signal, cache: "no-store", ...posting });
   if (response.ok) return response;
   const { message = `the server returned status ${response.status}`, details = [] } = await response.json().catch(() => ({}));
   if (response.status === 401 && session.caller) session.onUnauthorized(message);
@@ -27,6 +28,7 @@ export async function request(path, { body, signal = AbortSignal.timeout(70_000)
 
 export const call = async (path, options) => (await request(path, options)).json();
 export const servicePath = (name) => `services/${encodeURIComponent(name.replace("/", "."))}`;
+export const jobPath = (name) => `jobs/${encodeURIComponent(name.replace("/", "."))}`;
 export const stackPath = (name) => `stacks/${encodeURIComponent(name)}`;
 
 /** Waits for `millis`, or until `signal` is aborted. */

@@ -6,11 +6,14 @@ import * as format from "./format.js";
 import { activityPage } from "./activity.js";
 import { applicationPage } from "./application.js";
 import { applicationsPage } from "./applications.js";
+import { jobPage, jobsPage } from "./jobs.js";
 import { finishLogin, loginPage } from "./login.js";
 import { nodePage } from "./node.js";
 import { objectivesPage } from "./objectives.js";
 import { overviewPage } from "./overview.js";
 import { dropped, planPage } from "./plan.js";
+import { openSearch } from "./search.js";
+import { secretsPage } from "./secrets.js";
 import { servicePage } from "./service.js";
 
 const [header, main, notice] = ["header", "main", "#notice"].map((selector) => document.querySelector(selector));
@@ -19,11 +22,14 @@ const [header, main, notice] = ["header", "main", "#notice"].map((selector) => d
 const PAGES = new Map([
   ["", [overviewPage, "Overview"]],
   ["applications", [applicationsPage, "Applications"]],
+  ["jobs", [jobsPage, "Jobs"]],
+  ["secrets", [secretsPage, "Secrets"]],
   ["slos", [objectivesPage, "SLOs"]],
   ["activity", [activityPage, "Activity"]],
   ["plan", [planPage, "Plan"]],
   ["application", [applicationPage]],
   ["service", [servicePage]],
+  ["job", [jobPage]],
   ["node", [nodePage]],
 ]);
 
@@ -51,6 +57,7 @@ function showHeader() {
     caller && h("nav", links.map(([path, [, title]]) => h("a", { href: `#/${path}`, "aria-current": path === kind && "page" }, title))),
     h("div.row",
       caller?.name && h("span.soft.wide", `${caller.name}, ${caller.role}`),
+      caller && h("button", { onclick: openSearch, title: "Press /" }, "Search"),
       h("button", { onclick: toggleTheme, "aria-label": "Switch between dark and light" }, "◐"),
       caller?.name && h("button", { onclick: () => showLogin() }, "Log out")));
 }
@@ -66,6 +73,7 @@ function showPage() {
 
 function showLogin(problem) {
   [page, login].forEach((work) => work.abort());
+  document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   Object.assign(session, { token: null, caller: null });
   notice.textContent = "";
   showHeader();
@@ -106,6 +114,11 @@ addEventListener("hashchange", () => {
   showPage();
   scrollTo(0, 0);
   main.focus({ preventScroll: true });
+});
+addEventListener("keydown", (event) => {
+  if (event.key !== "/" || !session.caller || event.target.closest("input, textarea, dialog")) return;
+  event.preventDefault();
+  openSearch();
 });
 addEventListener("dragover", (event) => event.preventDefault());
 addEventListener("drop", (event) => {

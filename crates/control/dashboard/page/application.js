@@ -1,22 +1,16 @@
 // The page of an application: a card for each environment.
 
 import { call, live, mayChange, repeat, servicePath, stackPath, watch } from "./api.js";
-import { environmentFindings, environmentPill, fetchEnvironments, releaseName } from "./applications.js";
+import { environmentFindings, environmentPill, fetchEnvironments, releaseName, releaseTitle } from "./applications.js";
 import { backupTable } from "./backups.js";
-import { card, confirmed, fill, h, healthPill, pill, serviceLink, showOutcome, table } from "./dom.js";
+import { card, confirmed, fill, h, healthPill, jobLink, pill, serviceLink, showOutcome, table } from "./dom.js";
 import * as format from "./format.js";
-import { findingList } from "./overview.js";
+import { findingList } from "./issues.js";
 import { routeTable } from "./routes.js";
+import { restart } from "./service.js";
 
 const author = ({ entry }) => entry.by?.replace(/^user /, "");
 const namespaceOf = (name) => name.split("/")[0];
-
-async function restart(service) {
-  const explanation = h("p", `The replicas of ${service} will restart. A single replica with a volume or a fixed port is down meanwhile.`);
-  if (!(await confirmed("Restart", explanation))) return null;
-  await call(`${servicePath(service)}/rollout`, { body: "restart" });
-  return `Started a restart of ${service}.`;
-}
 
 async function rollBack(environment) {
   const { name, entry, previous } = environment;
@@ -36,19 +30,22 @@ async function rollBack(environment) {
   return h("p", "Started a rollback to ", releaseName(target), ".");
 }
 
-function serviceTable({ services }, onRestart) {
+function serviceTable({ services, jobs }, onRestart) {
   const rows = services.filter((name) => live.services.has(name)).map((name) => {
     const service = live.services.get(name);
     const button = h("button", { onclick: () => onRestart(name), "aria-label": `Restart ${name}`, disabled: !service.desired }, "Restart");
     return [serviceLink(name), healthPill(service), ...mayChange() ? [button] : []];
   });
-  return rows.length > 0 && table("Services", ["Service", "Replicas", ...mayChange() ? ["Action"] : []], rows);
+  return [
+    rows.length > 0 && table("Services", ["Service", "Replicas", ...mayChange() ? ["Action"] : []], rows),
+    jobs.length > 0 && h("p", "Jobs: ", jobs.map((job, at) => [at > 0 && ", ", jobLink(job)])),
+  ];
 }
 
 async function releaseTable(name) {
   const { releases } = await call(stackPath(name));
   return table("Releases", ["Release", "Deployed", "~By", "State"], releases.map((release, at) => [
-    releaseName(release),
+    releaseTitle(release),
     h("time", format.time(release.entry.at)),
     author(release),
     at === 0 ? pill("done", "current") : pill(release.withdrawn ? "rolled-back" : "superseded"),
@@ -73,7 +70,7 @@ function environmentCard(environment, onChange) {
     const uses = ({ shared, service }) => workloads.some((own) => (shared ? namespaceOf(own) === namespaceOf(service) : own === service));
     rollback.hidden = !mayChange() || environment.previous == null;
     fill(summary,
-      h("div.row", environmentPill(environment), h("b", releaseName(environment)),
+      h("div.row", environmentPill(environment), h("b", releaseTitle(environment)),
         h("span.soft", "deployed at ", h("time", format.time(environment.entry.at)), author(environment) && ` by ${author(environment)}`)),
       found.length > 0 && findingList(found));
     fill(routes, routeTable(environment.routes));
@@ -81,6 +78,21 @@ function environmentCard(environment, onChange) {
     fill(backups, backupTable(volumes.filter(({ owner }) => uses(owner))));
   }
   return { element: card(environment.title, rollback, summary, outcome, routes, h("div.halves", services, backups), history), show };
+}
+
+/** Returns a card with the output of the last pushes. It is empty if there are none, or the caller may not read the repository. */
+function builds(signal, name) {
+  const section = h("div.stack");
+  const entry = ({ at, by, branch, commit, succeeded, text }) => h("details",
+    h("summary", pill(succeeded ? "succeeded" : "failed"), " ", h("code", format.commit(commit)), ` to ${branch}, `, h("time", format.time(at)), ` by ${by.replace(/^user /, "")}`),
+    h("pre.log.scrolls", { tabindex: 0 }, text.replace(/\x1b\[[0-9;]*[a-zA-Z]/g, "")));
+  let newest;
+  if (mayChange()) repeat(signal, 3000, async () => {
+    const { logs = [] } = (await call("repositories", { signal })).repositories[name] ?? {};
+    // Filling it again would close the log that is being read.
+    if (newest !== (newest = logs[0]?.at)) fill(section, card("Builds", null, h("div.stack.tight", logs.map(entry))));
+  });
+  return section;
 }
 
 export function applicationPage(signal, name) {
@@ -104,5 +116,5 @@ export function applicationPage(signal, name) {
     show();
   }, (error) => environments || fill(list, h("p.bad", error.message)));
   watch(signal, show);
-  return [h("h1", name), list];
+  return [h("h1", name), list, builds(signal, name)];
 }

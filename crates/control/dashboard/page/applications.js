@@ -3,8 +3,8 @@
 import { call, live, repeat, watch } from "./api.js";
 import { card, fill, h, pill, table } from "./dom.js";
 import * as format from "./format.js";
+import { findings, findingsAbout } from "./issues.js";
 import { orphans } from "./orphans.js";
-import { conditionText, findings } from "./overview.js";
 import { routeLink } from "./routes.js";
 
 /** The maximum number of environments that are listed. */
@@ -24,8 +24,8 @@ export async function fetchEnvironments(signal) {
 /** Returns the conditions of an environment's services, jobs and volumes, and other findings: each with its tone and its text. */
 export function environmentFindings({ services, jobs }) {
   return [...services, ...jobs].flatMap((name) => {
-    const conditions = live.conditions.filter(({ subject }) => `${subject.replace(/^(service|job|volume|objective)\//, "")}/`.startsWith(`${name}/`));
-    if (conditions.length) return conditions.map((condition) => [condition.severity === "page" ? "bad" : "warn", conditionText(condition)]);
+    const found = findingsAbout(live.conditions, ...["service", "job", "volume", "objective"].map((object) => `${object}/${name}`));
+    if (found.length) return found;
     return findings(live.services.get(name) ?? {}).map(([tone, text]) => [tone, `${name} ${text}`]);
   });
 }
@@ -42,6 +42,7 @@ export function environmentPill(environment) {
 }
 
 export const releaseName = ({ commit, entry }) => h("code", { title: commit }, commit ? format.commit(commit) : `version ${entry.version}`);
+export const releaseTitle = (release) => h("span.release", releaseName(release), release.message && ` ${release.message}`);
 
 function environmentTable(environments) {
   const rows = environments.slice(0, ENVIRONMENTS).map((environment) => [
@@ -49,7 +50,7 @@ function environmentTable(environments) {
     environment.title,
     environmentPill(environment),
     environment.routes.filter((route) => route.url).slice(0, 1).map(routeLink),
-    releaseName(environment),
+    releaseTitle(environment),
     h("time", format.time(environment.entry.at)),
   ]);
   return [

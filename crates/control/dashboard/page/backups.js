@@ -1,7 +1,7 @@
 // The last good backup of each volume.
 
-import { call, repeat } from "./api.js";
-import { card, fill, h, pill, table } from "./dom.js";
+import { call, mayChange, repeat } from "./api.js";
+import { actions, card, confirmed, field, fill, h, pill, serviceLink, table } from "./dom.js";
 import * as format from "./format.js";
 
 /** The maximum number of volumes that are listed. Those with a problem come first. */
@@ -9,9 +9,37 @@ const VOLUMES = 50;
 
 const rank = ({ lost, latest, outcomes }) => (lost || outcomes?.backup?.failure || outcomes?.verify?.failure ? 0 : latest ? 2 : 1);
 
+const ownerLink = ({ shared, service, index }) => (shared || index == null ? format.volumeOwner({ shared, service, index }) : [serviceLink(service), `/${index}`]);
+
+async function restore(owner) {
+  const name = format.volumeOwner(owner);
+  const { repositories = [] } = await call("backups/show", { body: { owner } });
+  const snapshots = repositories.flatMap(({ key, snapshots }) => snapshots.map((snapshot) => ({ ...snapshot, key }))).sort((one, other) => other.time - one.time);
+  const choice = h("select", { required: true }, snapshots.map(({ id, time, key }) => h("option", { value: id }, `${format.date(time)}, ${format.clock(time)} (${key})`)));
+  const { emptied = [] } = await call("backups/restore/preview", { body: { owner } });
+  const explanation = [
+    field("Backup", choice),
+    h("p", `${name} will restart, and will not see what was written after this backup. Its current volumes are kept as orphans.`),
+    emptied.map(([other, key]) => h("p.warn", `${format.volumeOwner(other)} ${key} has no backup, and will start empty.`)),
+  ];
+  if (!(await confirmed("Restore", explanation))) return null;
+  await call("backups/restore", { body: { owner, snapshot: choice.value } });
+  return `Started a restore of ${name}.`;
+}
+
+async function backUp(owner) {
+  await call("backups/request", { body: { owner, kind: "backup" } });
+  return `Requested a backup of ${format.volumeOwner(owner)}.`;
+}
+
+function restoreState({ owner, phase, since }) {
+  const text = phase.failed ? `has failed: ${phase.failed.detail}` : phase === "done" ? "is done" : `is in progress (${phase})`;
+  return h(phase.failed ? "p.bad" : "p", `The restore of ${format.volumeOwner(owner)} from `, h("time", format.time(since)), ` ${text}.`);
+}
+
 function row({ owner, key, lost, schedule, target, latest, tasks = [], outcomes: { backup, verify } = {} }) {
   return [
-    [`${format.volumeOwner(owner)} ${key} `, lost && pill("lost")],
+    [ownerLink(owner), ` ${key} `, lost && pill("lost")],
     [
       latest ? format.ago(latest.time) : pill("pending", "none"),
       !schedule && h("div.soft", "Backups are off."),
@@ -38,14 +66,32 @@ export function backupTable(volumes) {
   ];
 }
 
-/** Returns a card with the volumes of `service`, or with all volumes and the control plane. It is empty while there are none. */
-export function backups(signal, service) {
+/** Returns a card with all volumes that have backups, and the control plane. It is empty while there are no volumes. */
+export function allBackups(signal) {
   const section = h("div.stack");
   repeat(signal, 10_000, async () => {
     const { volumes, cluster } = await call("backups", { signal });
-    const shown = volumes.filter(({ owner }) => !service || (!owner.shared && owner.service === service));
-    const parts = [!service && cluster && controlPlane(cluster), backupTable(shown)];
+    const { listed = [], off = [] } = Object.groupBy(volumes, ({ schedule, latest, lost }) => (schedule || latest || lost ? "listed" : "off"));
+    const parts = [cluster && controlPlane(cluster), backupTable(listed), off.length > 0 && h("p.soft", `Backups are off for ${format.count(off.length, "volume")}.`)];
     fill(section, parts.some(Boolean) && card("Backups", null, parts));
+  });
+  return section;
+}
+
+/** Returns a card with the volumes of a service, and the buttons for their backups. It is empty while there are none. */
+export function backupsOf(signal, service) {
+  const [section, list, buttons] = [h("div.stack"), h("div.stack.tight"), h("div.row")];
+  const [outcome, button] = actions(() => reload());
+  const reload = repeat(signal, 3000, async () => {
+    const { volumes, restores = [] } = await call("backups", { signal });
+    const isOwn = ({ owner }) => !owner.shared && owner.service === service;
+    const own = volumes.filter(isOwn);
+    const restorable = new Map(own.filter(({ latest }) => latest).slice(0, VOLUMES).map(({ owner }) => [format.volumeOwner(owner), owner]));
+    fill(list, backupTable(own), restores.filter(isOwn).map(restoreState));
+    fill(buttons, mayChange() && [
+      own.some(({ schedule }) => schedule) && button("Back up now", () => backUp({ service })),
+      [...restorable].map(([name, owner]) => button(`Restore ${name}`, () => restore(owner)))]);
+    if (own.length && !section.hasChildNodes()) section.append(card("Backups", buttons, outcome, list));
   });
   return section;
 }

@@ -4,7 +4,7 @@ import { call, live, repeat, watch } from "./api.js";
 import { card, fill, h } from "./dom.js";
 import * as format from "./format.js";
 
-const [HEIGHT, LEFT, TOP, BOTTOM] = [120, 58, 6, 20];
+const [HEIGHT, LEFT, TOP, BOTTOM] = [120, 66, 6, 20];
 const RANGES = [["10m", "10 minutes"], ["1h", "hour"], ["6h", "6 hours"], ["24h", "24 hours"], ["7d", "7 days"], ["30d", "30 days"]];
 const SOURCES = { prometheus: "From Prometheus.", fallback: "From the built-in history: Prometheus is unreachable or has no data." };
 
@@ -68,7 +68,7 @@ function chart([title, write, lines], { times, values }, [from, to], marks, widt
       [least, (least + most) / 2, most].filter((value) => write !== format.whole || Number.isInteger(value)).map((value) => [
         h("line.grid", { x1: LEFT, x2: width, y1: y(value), y2: y(value) }),
         h("text", { x: LEFT - 6, y: y(value), dy: 4, "text-anchor": "end" }, write(value))]),
-      marks.map(({ at, message }) => h("line.mark", { x1: x(at), x2: x(at), y1: TOP, y2: y(least) }, h("title", message))),
+      marks.map(({ at, message }) => h("line.mark", { x1: x(at), x2: x(at), y1: y(least), y2: Number(y(least)) + 5 }, h("title", message))),
       lines.map(draw),
       cursor,
       h("text", { x: LEFT, y: HEIGHT - 4 }, format.time(from)),
@@ -100,7 +100,7 @@ export function history(signal, query, concerns) {
     const marks = live.events.filter(isMark).filter(concerns).slice(-40);
     const width = Math.max(parseFloat(getComputedStyle(charts).gridTemplateColumns) || 0, 200);
     fill(charts, shown.map((one) => chart(one, series, span, marks, width)));
-    const text = shown.length ? `Data up to ${format.time(series.times.at(-1))}. Dashed lines are events.` : "No data yet; the first samples arrive within 30 seconds.";
+    const text = shown.length ? `Data up to ${format.time(series.times.at(-1))}. Ticks below a chart are events.` : "No data yet; the first samples arrive within 30 seconds.";
     fill(note, `${text} ${SOURCES[series.source] ?? ""}`);
   };
   const reload = repeat(signal, 5000, async () => {

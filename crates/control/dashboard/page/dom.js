@@ -53,10 +53,10 @@ export const tiles = (stats) => h("dl.tiles", stats.filter(Boolean).map(([label,
   h("div.card", h("dt", label), h(`dd.value.${tone}`, value), note && h("dd.soft", [note]))));
 
 const TONES = {
-  good: ["healthy", "ready", "done", "completed", "valid"],
+  good: ["healthy", "ready", "done", "completed", "valid", "succeeded"],
   bad: ["failed", "crash-loop", "unhealthy", "lost", "page"],
   warn: ["suspect", "rolling-back", "rolled-back", "pending", "undeclared", "ticket", "paused", "self-signed"],
-  soft: ["superseded", "cordoned", "unknown"],
+  soft: ["superseded", "cordoned", "unknown", "stopped"],
 };
 
 /** Returns the class that colours a state of the API. */
@@ -66,18 +66,36 @@ export const alertPill = (severity) => pill(severity, severity === "page" ? "pag
 export const healthPill = ({ asleep, healthy, desired }) =>
   pill(healthy < desired ? "pending" : "healthy", asleep ? "asleep" : `${healthy} of ${desired} healthy`);
 export const serviceLink = (name) => h("a", { href: `#/service/${name}` }, name);
+export const jobLink = (name) => h("a", { href: `#/job/${name}` }, name);
 export const nodeLink = (name) => h("a", { href: `#/node/${name}` }, name);
 
-/** Shows a confirmation dialog. Resolves to true if the user confirms. */
+/** Creates a labelled input for a dialog. */
+export const field = (label, input) => h("label.stack.tight", h("span.soft", label), input);
+
+/** Shows a modal dialog, which is removed when it closes or the page changes. `onClose` gets its return value. */
+export function modal(selector, label, onClose, ...children) {
+  const dialog = h(selector, { "aria-label": label, onclose: () => (onClose(dialog.returnValue), dialog.remove()) }, children);
+  addEventListener("hashchange", () => dialog.close(), { once: true });
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}
+
+/** Shows a confirmation dialog, which may have fields. Resolves to true if the user confirms. */
 export function confirmed(action, ...explanation) {
   return new Promise((resolve) => {
-    const button = (tag, text, value) => h(tag, { onclick: () => dialog.close(value) }, text);
-    const dialog = h("dialog.card", { "aria-label": action, onclose: () => (resolve(dialog.returnValue === "yes"), dialog.remove()) },
-      h("div.stack", h("h2", `${action}?`), explanation, h("div.row", button("button", "Cancel", "no"), button("button.primary", action, "yes"))));
-    addEventListener("hashchange", () => dialog.close("no"), { once: true });
-    document.body.append(dialog);
-    dialog.showModal();
+    const dialog = modal("dialog.card", action, (answer) => resolve(answer === "yes"),
+      h("form.stack", { onsubmit: (event) => (event.preventDefault(), dialog.close("yes")) },
+        h("h2", `${action}?`), explanation,
+        h("div.row", h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), h("button.primary", action))));
   });
+}
+
+/** Creates the place for the outcomes of actions. Returns it, and a function that creates a button for an action. */
+export function actions(onDone = () => {}) {
+  const outcome = h("div.stack.tight", { role: "status" });
+  const button = (text, work, label) => h("button", { onclick: () => showOutcome(outcome, work).then(onDone), "aria-label": label }, text);
+  return [outcome, button];
 }
 
 /** Runs `work`, and shows the text that it returns, or its error, in `output`. */

@@ -5,7 +5,7 @@ const formats = { short: new Intl.NumberFormat("en", { maximumSignificantDigits:
 export const number = (value) => formats.short.format(value);
 export const whole = (value) => formats.whole.format(Math.round(value));
 export const count = (value, noun) => `${whole(value)} ${noun}${value === 1 ? "" : "s"}`;
-export const cores = (value) => number(Math.round(value * 1e4) / 1e4);
+export const cores = (value) => (value >= 1 ? `${number(value)} CPU` : `${number(Math.round(value * 1e4) / 10)} mCPU`);
 export const rate = (value) => `${number(value)}/s`;
 export const revision = (hash) => hash?.slice(0, 10) ?? "";
 export const commit = (id) => id.slice(0, 8);
@@ -31,11 +31,11 @@ const UNITS = { ms: 1e-3, s: 1, m: 60, h: 3600, d: 86400 };
 /** Reads a duration of the API, such as "720h", as seconds. */
 export const duration = (text) => [...text.matchAll(/([\d.]+)(ms|[smhd])/g)].reduce((sum, [, value, unit]) => sum + value * UNITS[unit], 0);
 
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const calendar = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+export const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }).format;
+const calendar = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" }).format;
 
 /** Writes a time in milliseconds since 1970, with its date unless it is within half a day. */
-export const time = (millis) => (Math.abs(Date.now() - millis) < 43_200_000 ? clock : calendar).format(millis);
+export const time = (millis) => (Math.abs(Date.now() - millis) < 43_200_000 ? clock : calendar)(millis);
 
 export const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" }).format;
 export const ago = (millis) => `${seconds(Math.max(Math.round((Date.now() - millis) / 1000), 1))} ago`;

@@ -1,43 +1,23 @@
 // The overview page: health, capacity and recent changes.
 
-import { live, watch } from "./api.js";
-import { backups } from "./backups.js";
+import { call, live, repeat, watch } from "./api.js";
+import { allBackups } from "./backups.js";
 import { history } from "./chart.js";
 import { alertPill, bar, card, fill, h, nodeLink, pill, serviceLink, table, tiles } from "./dom.js";
 import { fleet } from "./fleet.js";
 import * as format from "./format.js";
+import { URGENCY, byUrgency, conditionFinding, findingList, findings } from "./issues.js";
+import { routeLink } from "./routes.js";
 
-/** The maximum number of findings and services that are listed, and the use in percent from which something is about to run out. */
-const [FINDINGS, SERVICES, FULL] = [6, 50, 90];
-const URGENCY = ["bad", "warn", "busy"];
+/** The number of findings, URLs and services that are listed at first, and the use in percent from which something is about to run out. */
+const [FINDINGS, URLS, SERVICES, FULL] = [6, 9, 50, 90];
+/** The maximum number of conditions in the live view. */
+const LIVE_CONDITIONS = 100;
 
-/** Returns what a user should know about a service, the most urgent first: each with its tone and its text. */
-export function findings({ desired, healthy, rollout, problem, errors, alert }) {
-  const why = problem ? `: ${problem}` : "";
-  const isRolling = rollout?.state === "progressing";
-  const found = [
-    healthy < desired && !isRolling && [healthy ? "warn" : "bad", `has ${healthy} of ${format.count(desired, "replica")} healthy${why}`],
-    errors >= 10 && ["bad", `has failed ${format.percent(errors / 1000)} of its requests in the last two minutes; check its logs`],
-    alert && [alert === "page" ? "bad" : "warn", "is burning an SLO's error budget too fast"],
-    isRolling && [rollout.paused ? "warn" : "busy", `is being rolled out${rollout.paused ? ", and paused" : ""}: ${rollout.message}`],
-    rollout && !isRolling && ["warn", `${rollout.state === "failed" ? "has a failed rollout" : "is not at its desired revision"}: ${rollout.message}`],
-  ];
-  return found.filter(Boolean).sort(([one], [other]) => URGENCY.indexOf(one) - URGENCY.indexOf(other));
-}
-
-export const findingList = (found) => h("ul.findings", found.map(([tone, ...text]) => h("li", h(`span.dot.${tone}`), text)));
-
-/** Returns the message and the hint of a condition. The name of its service or node is a link. */
-export function conditionText({ subject, message, hint }) {
-  const [, object, name] = subject.match(/^(service|node)\/(.*)/) ?? [];
-  const text = hint ? `${message}; ${hint}` : message;
-  const at = name ? ` ${text} `.indexOf(` ${name} `) : -1;
-  return at < 0 ? text : [text.slice(0, at), (object === "node" ? nodeLink : serviceLink)(name), text.slice(at + name.length)];
-}
-
-function allFindings() {
-  const found = live.conditions.map((condition) => [condition.severity === "page" ? "bad" : "warn", () => conditionText(condition)]);
-  const subjects = new Set(live.conditions.map(({ subject }) => subject));
+/** Returns each finding with its tone and a function that creates its text, because a large fleet may have thousands. */
+function allFindings(conditions) {
+  const found = conditions.map((condition) => [condition.severity === "page" ? "bad" : "warn", () => conditionFinding(condition).slice(1)]);
+  const subjects = new Set(conditions.map(({ subject }) => subject));
   // The remaining findings are not conditions (yet), but deserve attention.
   for (const [name, service] of live.services) {
     if (!subjects.has(`service/${name}`)) found.push(...findings({ ...service, alert: null }).map(([tone, text]) => [tone, () => [serviceLink(name), ` ${text}`]]));
@@ -46,18 +26,40 @@ function allFindings() {
     if (state === "suspect") found.push(["warn", () => [nodeLink(name), " is suspect"]]);
     if (load?.[2] >= FULL) found.push(["warn", () => ["The disk of ", nodeLink(name), ` is ${load[2]}% full`]]);
   }
-  return found.sort(([one], [other]) => URGENCY.indexOf(one) - URGENCY.indexOf(other));
+  return found.sort(byUrgency);
 }
 
-function summary() {
-  const found = allFindings();
-  const urgent = found.filter(([tone]) => tone !== "busy").length;
-  const calm = live.cluster ? "No issues" : "No spec applied yet";
-  return [
-    h("h1", urgent ? `${format.count(urgent, "issue")}` : calm),
-    found.length > 0 && findingList(found.slice(0, FINDINGS).map(([tone, text]) => [tone, text()])),
-    found.length > FINDINGS && h("p.soft", `and ${format.whole(found.length - FINDINGS)} more`),
-  ];
+function issues(signal) {
+  const head = h("div.stack.tight", h("h1", "Overview"));
+  let [showsAll, complete] = [false, null];
+  const reload = repeat(signal, 10_000, async () => {
+    complete = showsAll && live.conditions.length >= LIVE_CONDITIONS ? (await call("status", { signal })).conditions : null;
+    if (live.isKnown) show();
+  });
+  function show() {
+    const found = allFindings(complete ?? live.conditions);
+    const urgent = found.filter(([tone]) => tone !== "busy").length;
+    const calm = live.cluster ? "No issues" : "No spec applied yet";
+    const toggle = () => (showsAll = !showsAll, show(), reload());
+    fill(head,
+      h("h1", urgent ? `${format.count(urgent, "issue")}` : calm),
+      found.length > 0 && findingList(found.slice(0, showsAll ? Infinity : FINDINGS).map(([tone, text]) => [tone, text()])),
+      found.length > FINDINGS && h("p", h("button", { onclick: toggle }, showsAll ? "Show fewer" : `Show ${format.whole(found.length - FINDINGS)} more`)));
+  }
+  watch(signal, show);
+  return head;
+}
+
+/** Returns a card with the URLs of all services. It is empty while there are none. */
+function urls(signal) {
+  const section = h("div.stack");
+  repeat(signal, 5000, async () => {
+    const routes = (await call("routes", { signal })).routes.filter(({ url }) => url);
+    const more = routes.length > URLS && h("span.soft", `${format.whole(routes.length - URLS)} more are in the search`);
+    fill(section, routes.length > 0 &&
+      card("URLs", more, h("ul.charts", routes.slice(0, URLS).map((route) => h("li", routeLink(route), h("span.legend", "to ", serviceLink(route.service)))))));
+  });
+  return section;
 }
 
 function stats() {
@@ -100,14 +102,13 @@ function serviceTable(wanted) {
 }
 
 export function overviewPage(signal) {
-  const [head, numbers, services] = [h("div.stack.tight", h("h1", "Overview")), h("div"), h("div.stack.tight")];
+  const [numbers, services] = [h("div"), h("div.stack.tight")];
   const listServices = () => fill(services, serviceTable(filter.value.trim().toLowerCase()));
   const filter = h("input", { type: "search", placeholder: "Name", "aria-label": "Filter services", oninput: listServices });
   watch(signal, () => {
-    fill(head, summary());
     fill(numbers, stats());
     filter.hidden = live.services.size <= 12;
     listServices();
   });
-  return [head, numbers, fleet(signal), card("Services", filter, services), backups(signal), history(signal, {}, (event) => event.kind !== "placement")];
+  return [issues(signal), urls(signal), numbers, fleet(signal), card("Services", filter, services), allBackups(signal), history(signal, {}, (event) => event.kind !== "placement")];
 }

@@ -36,7 +36,7 @@ function steps({ phase }, update) {
 }
 
 /** Returns the actions that make sense now, each with its label. */
-function actions({ rollout }, back) {
+function possibleActions({ rollout }, back) {
   const isRolling = rollout?.state === "progressing";
   return [
     isRolling && rollout.phase === "held" && ["promote", "Promote"],
@@ -76,7 +76,7 @@ export function rollout(signal, name, onChange) {
     latest = { status, units, started, back: back === revision ? null : back };
     const running = Map.groupBy(status.replicas.filter((replica) => replica.revision && replica.node), (replica) => replica.revision);
     const program = [...flatten(units[revision] ?? {})].filter(([path]) => /^(run\.(command|image|package)|env\.)/.test(path));
-    fill(buttons, mayChange() && actions(status, latest.back).map(([action, label], at) =>
+    fill(buttons, mayChange() && possibleActions(status, latest.back).map(([action, label], at) =>
       h(at || action === "retry" ? "button" : "button.primary", { onclick: () => steer(action, label) }, label)));
     fill(body,
       h("div.row", now && pill(now.paused ? "paused" : now.state),

@@ -1,4 +1,4 @@
-//! The web dashboard: a page without libraries or a build step, embedded in the binary from the directory `page`.
+//! The web dashboard: a page without a build step, embedded in the binary from the directory `page`. Its only library is xterm.js.
 //!
 //! It uses only the public API. Its files are served without authentication and contain no data. Their content security policy forbids
 //! inline scripts, turning strings into markup, and cross-origin requests.
@@ -15,7 +15,8 @@ use axum::routing::get;
 
 pub use self::relay::serve_relay;
 
-const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+/// xterm.js writes inline styles. They cannot leak data, because nothing is loaded from another origin.
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 macro_rules! files {
@@ -27,8 +28,9 @@ macro_rules! files {
 /// The names and the texts of the page's files.
 const FILES: &[(&str, &str)] = files![
     "index.html" "icon.svg" "style.css" "activity.js" "api.js" "app.js" "application.js" "applications.js" "backups.js" "chart.js"
-    "dom.js" "explain.js" "fleet.js" "format.js" "login.js" "logs.js" "node.js" "objectives.js" "orphans.js" "overview.js" "plan.js"
-    "rollout.js" "routes.js" "service.js"
+    "dom.js" "explain.js" "fleet.js" "format.js" "issues.js" "jobs.js" "login.js" "logs.js" "node.js" "objectives.js" "orphans.js"
+    "overview.js" "plan.js" "rollout.js" "routes.js" "search.js" "secrets.js" "service.js" "terminal.js" "vendor/addon-fit.js"
+    "vendor/xterm.css" "vendor/xterm.js"
 ];
 
 /// Returns the routes of the page: `/`, and its other files below `/dashboard/`.

@@ -78,7 +78,10 @@ const currentVersion = async () => (await (await api(owner, "stacks")).json()).s
 await page.getByRole("link", { name: "shop", exact: true }).click();
 const production = card(page, "Production");
 await sees(production, second.slice(0, 8));
+await sees(production, `${second.slice(0, 8)} second`);
 await sees(production, "by anna");
+await card(page, "Builds").getByText(second.slice(0, 8)).first().click();
+await sees(card(page, "Builds"), "shop is deployed");
 await sees(production, /from .*Example CA, until/);
 const [site] = await Promise.all([page.waitForEvent("popup"), production.getByRole("link", { name: "https://shop.apps.example.com" }).click()]);
 await sees(site, "second");

@@ -235,6 +235,7 @@ impl Server {
             relay: Arc::new(Relay::new(catalogs, Arc::clone(&monitoring), Arc::clone(&compute_limit))),
             monitoring: Arc::clone(&monitoring),
             compute_limit,
+            terminals: Default::default(),
             unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
             forward_permits: Semaphore::new(64),
             throttle: Default::default(),

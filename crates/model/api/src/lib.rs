@@ -147,7 +147,7 @@ pub use workloads::rollout::{
 };
 pub use workloads::route::{RouteList, RouteStatus};
 pub use workloads::scale::{PlannedScale, Scale, ScaleRequest, ScaleResponse};
-pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
+pub use workloads::session::{SessionEnd, SessionRequest, TerminalInput, TerminalOpening, TerminalRequest, WindowSize};
 pub use workloads::stack::{Release, Releases, Stack, StackRollback, StackStatus, Stacks};
 
 /// The version of the responses' format.

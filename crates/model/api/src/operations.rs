@@ -35,9 +35,9 @@ use crate::{
     ScrapeTargets, SecretImport, SecretImportResponse, SecretList, SecretRequest, SecretResponse, ServerKeyRequest,
     ServerMove, Servers, ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints,
     ServiceExplanation, SessionRequest, SilenceRequest, SloReport, SshKeys, SsoConfig, StackRollback, Stacks, Status,
-    SyncResponse, SyncStep, TaskCredentials, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage,
-    UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
-    VolumeRelease, VolumeRemoval, Volumes,
+    SyncResponse, SyncStep, TaskCredentials, TerminalInput, TerminalOpening, Text, TimeSeries, TrustResponse,
+    TypedOperation, Unreachable, Usage, UserTokenRequest, UserTokenRotation, UserTokens, VolumeChoice, VolumeDetach,
+    VolumeMovePreview, VolumeMoveRequest, VolumeRelease, VolumeRemoval, Volumes,
 };
 
 /// The query parameters of read operations.
@@ -184,6 +184,11 @@ operations! {
     /// Opens a session with a running replica, which exposes its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
         post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).read_only().duplex();
+    /// Opens a session with a shell, and streams its output. The shell ends with the response.
+    OpenTerminal(TerminalOpening) -> Text =
+        post("terminal", "/v1/services/{service}/replicas/{index}/terminal", Deployer, Session).read_only();
+    /// Sends input to one of the caller's open terminals.
+    SendTerminalInput(TerminalInput) -> Done = post("terminal-input", "/v1/terminals/{id}", Deployer, Write).read_only();
 
     /// Returns the current resource usage of replicas, queried from their nodes.
     GetUsage() -> Usage = get("usage", "/v1/usage", Viewer, Compute)

@@ -62,7 +62,7 @@ impl Client {
             return Err(foreign("the session's request stream was never opened".into()));
         };
         let reader = StreamReader::new(response.bytes_stream().map_err(std::io::Error::other));
-        Session::over(TokioIo::new(tokio::io::join(reader, writer))).await.map_err(|error| foreign(error.to_string()))
+        Session::over(reader, writer).await.map_err(|error| foreign(error.to_string()))
     }
 }
 
@@ -74,9 +74,12 @@ impl Session {
     /// The send buffer size for a forwarded connection, in bytes.
     const BUFFER: usize = 64 << 10;
 
-    async fn over(
-        connection: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
-    ) -> Result<Self, hyper::Error> {
+    /// Begins a session on the streams from and to an agent that has accepted its request.
+    pub async fn over(
+        reader: impl AsyncRead + Unpin + Send + 'static,
+        writer: impl AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Self, SessionError> {
+        let connection = TokioIo::new(tokio::io::join(reader, writer));
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

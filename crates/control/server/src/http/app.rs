@@ -57,6 +57,8 @@ pub(crate) struct App {
     pub(crate) status_lock: Arc<Mutex<()>>,
     /// The cached node order for peer-to-peer distribution of each recently requested Nix closure.
     pub(crate) distribution_orders: parking_lot::Mutex<DistributionOrders>,
+    /// The shells that browsers have open.
+    pub(crate) terminals: super::handlers::terminals::Terminals,
     /// Admission control.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.

@@ -14,7 +14,7 @@ use super::handler::{Route, route};
 use super::handlers::{
     autoscale, backup_repositories, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs,
     live, login, mesh, metrics, network, nodes, packages, reachability, rebalance, recovery, rollouts, routes, scale,
-    secrets, series, servers, services, sessions, silences, specs, stack_rollback, stacks, trust, usage,
+    secrets, series, servers, services, sessions, silences, specs, stack_rollback, stacks, terminals, trust, usage,
     volume_backups, volume_moves, volumes,
 };
 use super::peer::rpc;
@@ -58,6 +58,8 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetLogs, services::logs),
         route(ListArchivedLogs, services::archived_logs),
         route(OpenSession, sessions::open),
+        route(OpenTerminal, terminals::open),
+        route(SendTerminalInput, terminals::send),
         route(GetUsage, usage::usage),
         route(ListServers, servers::list),
         route(AddServer, servers::join),

@@ -84,6 +84,26 @@ pub struct TerminalRequest {
     pub term: Option<String>,
 }
 
+/// A request for a shell in a replica, from a client that cannot stream a request's body, such as a browser.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TerminalOpening {
+    /// A random number, under which the same user sends [`TerminalInput`].
+    pub id: u64,
+    /// The size of the window.
+    pub size: WindowSize,
+}
+
+/// Input for the shell of a [`TerminalOpening`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TerminalInput {
+    /// The typed text.
+    pub keys: String,
+    /// The size of the window, if it has changed.
+    pub size: Option<WindowSize>,
+}
+
 /// The size of a terminal's window, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WindowSize {
@@ -105,6 +125,12 @@ pub struct SessionEnd {
 impl SessionRequest {
     /// The maximum request length, in bytes. The kernel accepts no longer argument.
     pub const MAX_BYTES: usize = 128 << 10;
+
+    /// Returns the request for an interactive shell: bash if the replica has it.
+    pub fn shell(terminal: Option<TerminalRequest>) -> Self {
+        let command = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"].map(String::from).into();
+        Self::Exec { command, input: true, terminal }
+    }
 }
 
 /// Formats the request as the audit log shows it, with the command as one would type it.

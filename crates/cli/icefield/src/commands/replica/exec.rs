@@ -53,12 +53,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExecArgs) -> Result<u8, Com
 }
 
 async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> Result<u8, CommandError> {
-    const SHELL: [&str; 3] = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
     let is_shell = arguments.command.is_empty();
-    let command = if is_shell { SHELL.map(String::from).into() } else { arguments.command.clone() };
     let input = arguments.interactive || is_shell;
     let has_terminal = (arguments.tty || is_shell) && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    let request = SessionRequest::Exec { command, input, terminal: has_terminal.then(terminal::describe) };
+    let terminal = has_terminal.then(terminal::describe);
+    let request = match is_shell {
+        true => SessionRequest::shell(terminal),
+        false => SessionRequest::Exec { command: arguments.command.clone(), input, terminal },
+    };
     run_session(client, replica, &request, (has_terminal, input)).await
 }
 

@@ -37,6 +37,7 @@ pub(crate) mod silences;
 pub(crate) mod specs;
 pub(crate) mod stack_rollback;
 pub(crate) mod stacks;
+pub(crate) mod terminals;
 pub(crate) mod trust;
 pub(crate) mod usage;
 pub(crate) mod volume_backups;
