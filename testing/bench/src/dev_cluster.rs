@@ -13,8 +13,6 @@ pub(crate) struct DevCluster {
     cluster: cluster::DevCluster,
     /// A client of the cluster.
     pub(crate) client: Client,
-    /// The time that the start took: from the command until all replicas were healthy.
-    pub(crate) start: Duration,
 }
 
 impl DevCluster {
@@ -46,10 +44,11 @@ impl DevCluster {
         variables: Vec<(String, String)>,
     ) -> Result<Self, Failure> {
         let mut environment = TestEnvironment::of(&binary);
+        // Most measurements are of an installed cluster's behaviour.
+        environment.set("ICEFIELD_PRODUCTION_TIMING", "true");
         variables.into_iter().for_each(|(name, value)| environment.set(&name, value));
-        let began = Instant::now();
         let cluster = cluster::DevCluster::start(&environment, &std::path::absolute(path)?, None);
-        Ok(Self { cluster, client: Client::new([]), start: began.elapsed() })
+        Ok(Self { cluster, client: Client::new([]) })
     }
 
     /// Runs `icefield` with these arguments against this cluster.

@@ -1,7 +1,7 @@
 //! The measurement of each subcommand.
 
 use crate::{
-    Bench, Benchmark, Failure, abuse, activation, agent_idle, compile, dev_start, dns, drivers, failover, files,
+    Bench, Benchmark, Failure, abuse, activation, agent_idle, compile, dev_loop, dns, drivers, failover, files,
     floating_ip, kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push,
     raft_writes, replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, switchover, time, traffic,
     volumes,
@@ -13,7 +13,8 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
     runtime.block_on(async {
         let common = &bench.common;
         match &bench.benchmark {
-            Benchmark::DevStart { runs } => print(common, &dev_start::measure(common, *runs)?),
+            Benchmark::DevStart { runs } => print(common, &dev_loop::measure_start(common, *runs)?),
+            Benchmark::DevSave { runs } => print(common, &dev_loop::measure_save(common, *runs)?),
             Benchmark::ReplicaKill { runs } => print(common, &replica_kill::measure(common, *runs).await?),
             Benchmark::FloatingIp { runs } => print(common, &floating_ip::measure(common, *runs)?),
             Benchmark::NodeKill { runs } => print(common, &node_kill::measure(common, *runs).await?),

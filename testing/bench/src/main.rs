@@ -7,7 +7,7 @@ mod agent_idle;
 mod compile;
 mod connection;
 mod dev_cluster;
-mod dev_start;
+mod dev_loop;
 mod dispatch;
 mod dns;
 mod drivers;
@@ -83,6 +83,12 @@ enum Benchmark {
     /// Time from `icefield dev examples/hello` until all its replicas are healthy: goal 2 s
     DevStart {
         /// Number of starts
+        #[arg(long, default_value_t = 10)]
+        runs: usize,
+    },
+    /// Time from saving a file under `icefield dev` until every replica serves it: goal 2 s
+    DevSave {
+        /// Number of changes
         #[arg(long, default_value_t = 10)]
         runs: usize,
     },
