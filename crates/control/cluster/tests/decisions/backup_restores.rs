@@ -338,6 +338,18 @@ fn a_restored_cluster_finds_snapshots_that_its_state_lacks() {
 }
 
 #[test]
+fn a_volume_without_backups_keeps_its_data_on_the_same_node() {
+    let mut db = database(1, to_directory("/a"));
+    db.unit.volumes.insert(name("tmp"), Volume::default());
+    let mut world = World::settled(&spec(1, &[("db", db)]));
+    let before = data_of(&world, "db/0");
+    back_up(&mut world, "db/0").unwrap();
+    restore(&mut world, latest("db/0")).unwrap();
+    let after = data_of(&world, "db/0");
+    assert!(after[0] != before[0] && after[1] == before[1], "{before:?} {after:?}");
+}
+
+#[test]
 fn a_lost_disk_is_restored_to_the_last_instant_that_all_backups_have() {
     let mut db = database(1, to_directory("/a"));
     db.unit.volumes.extend(["tmp", "wal"].map(|key| (name(key), Volume::default())));

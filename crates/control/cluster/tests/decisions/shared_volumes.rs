@@ -80,8 +80,11 @@ fn the_data_outlives_its_users_and_is_private_to_its_namespace() {
     other.namespaces.insert(name("bank"), Quota::default());
     deploy(&mut world, &other);
     assert_ne!(data_of(&world, "bank/web/0"), before);
+    let is_attached = |world: &World| world.state.volumes.of(&"shared:x".parse().unwrap())[0].is_attached();
+    assert!(!is_attached(&world));
     deploy(&mut world, &spec(3, &[("x", user(1, &["x"]))]));
     assert_eq!(data_of(&world, "x/0"), before);
+    assert!(is_attached(&world));
 }
 
 #[test]

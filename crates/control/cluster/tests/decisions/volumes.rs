@@ -141,7 +141,7 @@ fn a_renamed_service_takes_over_its_named_volume() {
     let db = icefield_spec::Service { named_volume: named, ..store("v1", 1) };
     let mut world = World::settled(&spec(3, &[("web", db.clone())]));
     let before = data_of(&world, "web/0");
-    world.apply(&spec(3, &[("pg", db)]));
+    world.apply(&spec(3, &[("api", service("v1", 1)), ("pg", db)]));
     world.until(20_000, World::is_settled);
     assert_eq!(data_of(&world, "pg/0"), before);
 }

@@ -67,11 +67,11 @@ impl State {
 mod tests {
     use std::sync::Arc;
 
-    use icefield_plan::RepositoryId;
+    use icefield_plan::{Epoch, RepositoryId, VolumeId};
     use icefield_spec::{BackupTarget, Name};
 
     use super::*;
-    use crate::state::BackupRecord;
+    use crate::state::{BackupRecord, Usage, VolumeRecord};
 
     #[test]
     fn the_oldest_branch_of_the_busiest_team_is_forgotten_with_an_event() {
@@ -79,7 +79,7 @@ mod tests {
         let subject =
             |namespace: &str| BackupSubject::new(&format!("{namespace}/db/0").parse().unwrap(), &name("data"));
         let mut state = State::default();
-        let branches = (0..MAX_DELETED_VOLUMES).map(|number| format!("shop-b{number}"));
+        let branches = (0..=MAX_DELETED_VOLUMES).map(|number| format!("shop-b{number}"));
         for (millis, namespace) in (0_u64..).zip(["blog-old", "shop"].map(String::from).into_iter().chain(branches)) {
             let target = BackupTarget::Directory { path: "/a".into() };
             let record = BackupRecord {
@@ -91,10 +91,13 @@ mod tests {
             state.backups.records.insert(subject(&namespace), Arc::new(record));
         }
         state.backups.requests.insert((subject("shop-b0"), BackupKind::List));
+        let orphan = Usage::Orphaned { since: Timestamp::EPOCH, reason: icefield_api::OrphanReason::Undeclared };
+        let orphan = VolumeRecord::new(VolumeId::derive(&1), name("n1"), Epoch::FIRST, name("data"), orphan);
+        state.volumes.edit(&subject("shop-b1").owner, |records| records.push(orphan));
 
         state.prune_backup_records(Timestamp::from_millis(1_000));
-        assert!(!state.backups.records.contains_key(&subject("shop-b1")));
-        assert_eq!(state.backups.records.len(), MAX_DELETED_VOLUMES + 1, "the one in use does not count");
+        assert!(!state.backups.records.contains_key(&subject("shop-b2")));
+        assert_eq!(state.backups.records.len(), MAX_DELETED_VOLUMES + 2, "one is being read, and one has a copy");
         assert_eq!(state.events_after(0).len(), 1);
     }
 }
