@@ -50,19 +50,6 @@ fn a_replica_is_not_replaced_while_its_driver_fails() {
 }
 
 #[test]
-fn a_large_image_does_not_use_up_the_deadline() {
-    for (minutes, end) in [(5, RolloutState::Done), (32, RolloutState::RolledBack)] {
-        let mut world = World::settled(&web(1, "v1", 1));
-        world.agents.get_mut("n1").unwrap().preparing = vec!["web/0".parse().unwrap()];
-        world.apply(&web(1, "v2", 1));
-        world.run(minutes * 60_000);
-        world.agents.get_mut("n1").unwrap().preparing.clear();
-        world.until(60_000, World::is_settled);
-        assert_eq!(world.rollout(), end);
-    }
-}
-
-#[test]
 fn goes_as_many_at_a_time_as_it_may() {
     let mut world = World::settled(&web(3, "v1", 6));
     world.fewest = usize::MAX;
@@ -321,4 +308,21 @@ fn a_driver_that_no_agent_has_fails_it_at_once() {
     assert!(took < 1_500, "{took} ms");
     let message = &world.state.services["web"].rollout.message;
     assert!(message.contains("its agent has no driver for nix"), "{message}");
+}
+
+mod platforms {
+    use super::*;
+
+    #[test]
+    fn a_large_image_does_not_use_up_the_deadline() {
+        for (minutes, end) in [(5, RolloutState::Done), (32, RolloutState::RolledBack)] {
+            let mut world = World::settled(&web(1, "v1", 1));
+            world.agents.get_mut("n1").unwrap().preparing = vec!["web/0".parse().unwrap()];
+            world.apply(&web(1, "v2", 1));
+            world.run(minutes * 60_000);
+            world.agents.get_mut("n1").unwrap().preparing.clear();
+            world.until(60_000, World::is_settled);
+            assert_eq!(world.rollout(), end);
+        }
+    }
 }

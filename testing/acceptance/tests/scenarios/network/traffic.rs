@@ -18,32 +18,6 @@ box("client", "one")
 box("db", "two", ports = {"main": 9000}, publish = {"main": 19000})
 "#;
 
-#[test]
-fn containers_reach_each_other_privately_on_all_ports() {
-    let cluster = Cluster::install(&["two"]);
-    cluster.apply(APPLICATION);
-    let client = cluster.replica("client");
-    let source = client.address();
-    for replica in ["db-0", "db-1"] {
-        let response = format!("{replica} {source}\n");
-        client.wait_for(&tcp(replica, 9000), &response);
-        client.wait_for(&udp(format!("{replica}.db"), 9000), &response);
-        client.wait_for(&tcp("db", 9000), &response);
-        // One of the two is the caller itself.
-        cluster.replica("db/0").wait_for(&tcp("db", 9000), replica);
-    }
-    client.wait_for(&udp("db", 9000), "db-");
-    cluster.replica("tool").wait_for(&tcp("site.icefield", 9000), "site-0");
-    cluster.replica("site").wait_for(&tcp("tool", 7000), "tool");
-    client.wait_for(&tcp("tool", 7000), "tool");
-    assert!(!cluster.is_cleartext(&client, "site"));
-
-    check_readiness(&cluster, &client);
-    check_exposure(&cluster, &client);
-    // The cluster address is a second private address of the machine.
-    cluster.shell("one").run("icefield install --new-cluster --yes | grep already");
-}
-
 fn check_readiness(cluster: &Cluster, client: &Origin) {
     let virtual_address = client.resolve("db");
     let responders = format!("for _ in $(seq 20); do {}; done | cut -c -4 | sort -u", tcp(virtual_address, 9000));
@@ -79,6 +53,32 @@ for port in range(1, 32768):
 
 mod platforms {
     use super::*;
+
+    #[test]
+    fn containers_reach_each_other_privately_on_all_ports() {
+        let cluster = Cluster::install(&["two"]);
+        cluster.apply(APPLICATION);
+        let client = cluster.replica("client");
+        let source = client.address();
+        for replica in ["db-0", "db-1"] {
+            let response = format!("{replica} {source}\n");
+            client.wait_for(&tcp(replica, 9000), &response);
+            client.wait_for(&udp(format!("{replica}.db"), 9000), &response);
+            client.wait_for(&tcp("db", 9000), &response);
+            // One of the two is the caller itself.
+            cluster.replica("db/0").wait_for(&tcp("db", 9000), replica);
+        }
+        client.wait_for(&udp("db", 9000), "db-");
+        cluster.replica("tool").wait_for(&tcp("site.icefield", 9000), "site-0");
+        cluster.replica("site").wait_for(&tcp("tool", 7000), "tool");
+        client.wait_for(&tcp("tool", 7000), "tool");
+        assert!(!cluster.is_cleartext(&client, "site"));
+
+        check_readiness(&cluster, &client);
+        check_exposure(&cluster, &client);
+        // The cluster address is a second private address of the machine.
+        cluster.shell("one").run("icefield install --new-cluster --yes | grep already");
+    }
 
     #[test]
     fn a_rollout_of_containers_fails_no_request() {
