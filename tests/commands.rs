@@ -166,14 +166,8 @@ mod system {
     fn compiled_nix_parses() {
         require::program("nix");
         let environment = TestEnvironment::new();
-        environment.ok([
-            "compile".as_ref(),
-            example("shop").as_os_str(),
-            "--target".as_ref(),
-            "nix".as_ref(),
-            "--out".as_ref(),
-            environment.path("out").as_os_str(),
-        ]);
+        let shop = crate::common::shop_without_packages(&environment);
+        environment.ok(["compile", shop.to_str().unwrap(), "--target", "nix", "--out", "out"]);
         let files = read(&environment.path("out"));
         let nix: Vec<_> =
             files.keys().filter(|path| path.ends_with(".nix")).map(|path| environment.path("out").join(path)).collect();

@@ -36,8 +36,11 @@ fn stopping_a_dev_cluster_does_not_send_commands_to_the_login() {
     for directory in ["project/src", ""] {
         let refused = run_in(environment, directory, &["service", "scale", "idle", "0"]);
         assert_eq!(refused.code, Some(1));
-        assert_has(&refused.stderr, &["the dev cluster of this directory is not running", "--context default"]);
+        assert_has(&refused.stderr, &["the dev cluster of this project is not running", "--context default"]);
     }
+    assert_has(&run_in(environment, "elsewhere", &["apply", "../project", "--yes"]).stderr, &["is not running"]);
+    let hint = run_in(environment, "project", &["--context", "default", "stop", "idle"]).stderr;
+    assert_has(&hint, &["`icefield --context default service scale idle 0`"]);
     assert!(!secrets_of_real().contains("API_KEY"));
     assert_eq!(run_in(environment, "project", &["context", "use", "default"]).code, Some(0));
     assert_has(&run_in(environment, "project/src", &import).stderr, &["→ cluster default at https://"]);

@@ -48,12 +48,10 @@ fn exec_runs_a_command_in_a_replica() {
     let secret = fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
     let secret = secret.split('\0').find_map(|variable| variable.strip_prefix("PASSWORD=")).unwrap();
     assert_eq!(outcome.stdout, format!("hello {} 1\n", secret.len()), "{outcome:#?}");
-    let (target, errors) = outcome.stderr.split_once('\n').unwrap();
-    assert!(target.starts_with("→ dev cluster of "), "{target}");
-    assert_eq!((outcome.code, errors), (Some(7), "oh\n"));
+    assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(7), "oh\n"));
     let any = exec(&environment, &["web", "--", "sh", "-c", "pwd; kill -9 $$"]);
     assert_eq!(any.code, Some(137), "{any:#?}");
-    assert!(any.stderr.contains("web/0 on n"), "it says which replica it has chosen: {any:#?}");
+    assert!(any.stderr.starts_with("web/0 on n"), "it says which replica it has chosen: {any:#?}");
     let directory =
         fs::read_link(format!("/proc/{}/cwd", service(&cluster.status(), "web")["replicas"][0]["pid"])).unwrap();
     assert_eq!(any.stdout.trim(), directory.to_str().unwrap());
@@ -97,7 +95,7 @@ fn sessions_close_when_the_client_or_the_replica_exits(environment: &TestEnviron
     assert_eq!(client.wait().unwrap().code(), Some(137));
     let mut reported = String::new();
     client.stderr.take().unwrap().read_to_string(&mut reported).unwrap();
-    assert_eq!(reported.split_once('\n').unwrap().1, "web/0 stopped, which terminated the command\n");
+    assert_eq!(reported, "web/0 stopped, which terminated the command\n");
 }
 
 /// Opens a PTY, and returns both ends.
@@ -131,6 +129,7 @@ fn a_tty_is_forwarded_and_restored(environment: &TestEnvironment) {
     };
     let is_raw = || !tcgetattr(&program).unwrap().local_modes.contains(LocalModes::ICANON);
     wait_for("all keys to be passed on", is_raw);
+    until(&mut user, "dev cluster of");
     user.write_all(b"echo $TERM $(stty size)\n").unwrap();
     until(&mut user, "xterm-test 50 100");
     resize(120);

@@ -21,7 +21,7 @@ jobs:
       - name: Evaluate and compile an example
         run: |
           target/release/icefield check examples/hello
-          target/release/icefield compile examples/hello --target systemd --out "$RUNNER_TEMP/units"
+          target/release/icefield compile examples/jobs --target systemd --out "$RUNNER_TEMP/units"
       - name: Package
         run: |
           version=$(target/release/icefield --version | cut -d ' ' -f 2)

@@ -32,6 +32,14 @@ pub(crate) fn volume_data(agent: &Path, owner: &str) -> Option<PathBuf> {
         .map(|volume| volume.join("data"))
 }
 
+/// Returns a copy of examples/shop that can be compiled for nodes without agents, which get no packages.
+pub(crate) fn shop_without_packages(environment: &TestEnvironment) -> PathBuf {
+    environment.copy_example("shop", "shop-source");
+    let library = fs::read_to_string(environment.path("shop-source/lib.star")).unwrap();
+    environment.write("shop-source/lib.star", &library.replace(", package = directory(\".\")", ""));
+    environment.path("shop-source")
+}
+
 /// True if every service has all its replicas healthy.
 pub(crate) fn all_healthy(status: &Value) -> bool {
     let services = status["services"].as_array().unwrap();

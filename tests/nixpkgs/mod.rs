@@ -8,7 +8,7 @@ use icefield_lab::require;
 use icefield_spec::Base;
 use serde_json::Value;
 
-use crate::common::{Outcome, TestEnvironment, assert_has, example, output, text};
+use crate::common::{Outcome, TestEnvironment, assert_has, example, output, shop_without_packages, text};
 
 const NIX_CONFIG: &str =
     "build-users-group =\nsubstitute = false\nfsync-metadata = false\nexperimental-features = nix-command flakes";
@@ -145,14 +145,15 @@ fn compiled_nodes_evaluate() {
         "node: (node.extendModules {{ modules = [ {} ]; }}).config.system.build.toplevel.drvPath",
         hardware.display()
     );
-    for name in ["fleet", "hello", "jobs", "nixos", "press", "shop", "time"] {
-        let source = example(name).display().to_string();
+    let shop = shop_without_packages(&evaluator.environment);
+    for name in ["fleet", "jobs", "nixos", "press", "shop", "time"] {
+        let source = if name == "shop" { shop.clone() } else { example(name) }.display().to_string();
         evaluator.environment.ok([&["compile", &source, "--target=nix", "--out", name], variables(name)].concat());
         let nodes = fs::read_dir(evaluator.environment.path(name).join("nodes")).unwrap();
         let mut nodes: Vec<_> = nodes.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect();
         // Among similar nodes, it is enough to check the one with the most replicas.
         nodes.sort_by_key(|node| std::cmp::Reverse(node.metadata().unwrap().len()));
-        nodes.truncate(if ["fleet", "hello"].contains(&name) { 1 } else { usize::MAX });
+        nodes.truncate(if name == "fleet" { 1 } else { usize::MAX });
         for node in nodes {
             let node = format!("./{name}#nixosConfigurations.{}", node.file_stem().unwrap().display());
             evaluator.nix(&["eval", "--impure", &node, "--apply", &derivation]);

@@ -51,15 +51,8 @@ fn output_is_deterministic_and_host_executables_are_rejected() {
         }
         output(Command::new("diff").args(["-r", "first", "second"]).current_dir(environment.path("")));
     }
-    let refused = environment.run([
-        "compile",
-        shop.to_str().unwrap(),
-        "--target",
-        "kubernetes",
-        "--out",
-        "third",
-        "-Dplatform=icefield",
-    ]);
-    assert_has(&refused.stderr, &["exec() of api, batch/worker, migrate", "package = directory"]);
+    let refused =
+        environment.run(["compile", example("jobs").to_str().unwrap(), "--target", "kubernetes", "--out", "third"]);
+    assert_has(&refused.stderr, &["exec() of db, migrate", "package = directory"]);
     assert!(!environment.path("third").exists());
 }

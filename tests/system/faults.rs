@@ -275,6 +275,10 @@ fn a_partitioned_node_fails_over_and_nothing_runs_twice() {
     require::root();
     require::programs(&["ip", "nft"]);
     let fleet = Fleet::start();
+    // Otherwise the first node to join would get all replicas.
+    fleet.until("both nodes have joined", &["status", "--json"], |status| {
+        status["nodes"].as_array().unwrap().len() == 2
+    });
     let file = fleet.environment.write("icefield.star", FILE);
     fleet.ok(&["apply", file.to_str().unwrap(), "--yes"]);
     let status = fleet.until("all is healthy", &["status", "--json"], is_healthy);

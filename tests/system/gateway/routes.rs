@@ -191,7 +191,7 @@ fn the_shop_is_reached_by_name_over_https() {
     let environment = TestEnvironment::new();
     let cluster = DevCluster::running_already(&environment);
     let said = environment.ok(["dev", example("shop").to_str().unwrap(), "--detach", "-D", "site=shop.example.com"]);
-    assert!(said.contains("https://shop.example.com:8443/"), "{said}");
+    assert!(said.contains("--connect-to ::localhost: https://shop.example.com:7781/"), "{said}");
     let gateway = Ingress::of(&cluster, "public");
     wait_for("the shop", || gateway.curl("https://shop.example.com/", &["-k"]).body.contains("The Icefield Shop"));
     let plain = gateway.curl("http://shop.example.com/orders?a", &[]);

@@ -16,6 +16,8 @@ use crate::{Layout, Running};
 #[derive(Debug)]
 pub struct Registry {
     directory: PathBuf,
+    /// The path by which a cluster is chosen: usually the working directory.
+    here: PathBuf,
 }
 
 /// An entry of the registry: the data directory of a dev cluster.
@@ -34,7 +36,13 @@ struct Selection {
 impl Registry {
     /// Opens this user's registry.
     pub fn open() -> Result<Self, CommandError> {
-        Ok(Self { directory: user_state_dir()?.join("dev") })
+        Ok(Self { directory: user_state_dir()?.join("dev"), here: std::env::current_dir().unwrap_or_default() })
+    }
+
+    /// Chooses clusters by the absolute path `source` instead of the working directory, if it is in the project of one.
+    pub fn preferring(self, source: Option<&Path>) -> Self {
+        let other = source.map(|source| Self { directory: self.directory.clone(), here: source.to_owned() });
+        other.filter(Self::is_selected).unwrap_or(self)
     }
 
     /// Returns a data directory for a cluster whose data is not kept.
@@ -97,7 +105,7 @@ impl Registry {
 
     /// Returns the files that select a dev cluster for the working directory.
     fn selections(&self) -> Vec<PathBuf> {
-        let here = std::env::current_dir().unwrap_or_default();
+        let here = &self.here;
         let selection_of = |directory: &Path| {
             let file = self.selection(directory);
             let selection: Selection = serde_json::from_slice(&read_private(&file).ok()?).ok()?;
@@ -109,11 +117,11 @@ impl Registry {
     /// Returns the running cluster of the innermost project around the working directory, else the one that was started there. In a
     /// directory that has never had one, any will do. It is an error if that leaves several.
     fn of_working_directory(&self) -> Result<Option<Running>, CommandError> {
-        let here = std::env::current_dir().unwrap_or_default();
+        let here = &self.here;
         let closeness = |running: &Running| {
             let project = project_of(&running.file);
             let depth = here.starts_with(&project).then(|| project.components().count());
-            (depth, running.started_in == here)
+            (depth, running.started_in == *here)
         };
         let mut running = self.running();
         let closest = running.iter().map(closeness).max();

@@ -6,11 +6,11 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 
-use crate::args::ClusterArgs;
+use crate::args::{ClusterArgs, context_in};
 use crate::command_groups::{group_commands_in_help, shorten_help};
 use crate::environment::ignore_empty_env_vars;
 use crate::platform::{Delegation, Platform, unsupported};
-use crate::{addon, commands, guesses};
+use crate::{addon, commands, guesses, output};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
                           4 rollout still in progress (`apply`, `dev --detach`), 130 Ctrl-C";
@@ -41,8 +41,11 @@ impl Cli {
         let mut program = group_commands_in_help(ignore_empty_env_vars(Self::command()));
         let mut command_line = command_line.into_iter();
         let name = command_line.next();
-        let arguments = guesses::interpret(&program, command_line.collect())
-            .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, text))?;
+        let typed: Vec<OsString> = command_line.collect();
+        // Before the parser, whose errors have hints too.
+        context_in(&typed).iter().for_each(|context| output::name_context_in_hints(context));
+        let arguments = guesses::interpret(&program, typed)
+            .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, output::with_context(&text)))?;
         if !arguments.iter().any(|word| word == "--help" || word == "help") {
             program = shorten_help(program);
         }

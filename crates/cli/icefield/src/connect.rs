@@ -55,17 +55,18 @@ impl Target {
         if cluster.context.is_none() && !cluster.server.is_empty() {
             return Ok(Some(Self::Servers(server_urls(&cluster.server)?)));
         }
+        #[cfg(feature = "linux")]
+        let registry = Registry::open()?.preferring(cluster.source.as_deref());
         let contexts = Contexts::load()?;
         let of_login = |login: &Login| Self::Context(Box::new(login.clone()));
         match cluster.context_name().as_deref() {
             #[cfg(feature = "linux")]
-            Some(DEV_CONTEXT) => return Ok(Some(Self::Dev(Registry::open()?.require(None)?))),
+            Some(DEV_CONTEXT) => return Ok(Some(Self::Dev(registry.require(None)?))),
             Some(name) => return Ok(Some(of_login(contexts.require(name)?))),
             None => {}
         }
         #[cfg(feature = "linux")]
         {
-            let registry = Registry::open()?;
             let is_selected = registry.is_selected();
             if (is_selected || contexts.current().is_none())
                 && let Some(running) = registry.find(None)?
@@ -73,7 +74,7 @@ impl Target {
                 return Ok(Some(Self::Dev(running)));
             }
             if is_selected && let Some(Login { name, .. }) = contexts.current() {
-                return Err(CommandError::new("the dev cluster of this directory is not running")
+                return Err(CommandError::new("the dev cluster of this project is not running")
                     .hint("start it with `icefield dev`")
                     .hint(format!(
                         "for the cluster {name}, add `--context {name}`, or run `icefield context use {name}`"

@@ -117,6 +117,7 @@ fn rename_noun(program: &Command, command: &mut Vec<String>) {
         (Some(noun), _) if is_get || noun != word && !has_operand => vec![noun, "list"],
         (Some(noun), _) => vec![noun],
         (None, "all" | "po" | "pod" | "pods" | "replicas") if is_get || word == "pods" => vec!["status"],
+        (None, "releases") if has_operand => vec!["rollout", "history"],
         (None, "events") if is_get => vec!["events"],
         (None, _) => return,
     };

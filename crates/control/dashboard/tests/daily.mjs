@@ -17,7 +17,7 @@ namespace("shop", host_processes = True)
 [job("task-%d" % number, run = exec(["false"]), retries = 0) for number in range(6)]
 `);
 writeFileSync("shop.star", `quick = rolling(healthy_for = "0s")
-service("web", run = exec(["sleep", "999"]), env_secrets = True, update = quick)
+service("web", run = exec(["sleep", "999"]), env = {"GREETING": secret("GREETING", generate = True)}, update = quick)
 service("db", run = exec(["sleep", "999"]), update = quick, volumes = {"data": volume(backup = True)}, require = {"node": "n1"})
 job("invoices", run = exec(["sh", "-c", "echo cannot reach the bank; exit 1"]), retries = 0, schedule = cron("0 3 1 1 *"))
 `);

@@ -87,7 +87,7 @@ page.problems.length = 0;
 for (const path of ["", "service/shop/cart", "node/n1", "activity"]) {
   await page.goto(`${server}/#/${path}`);
   await sees(page, "shop/cart");
-  if (["", "service/shop/cart"].includes(path)) await sees(card(page, "Backups"), "Backups are off.");
+  if (["", "service/shop/cart"].includes(path)) await sees(card(page, "Backups"), "Backups are off");
   await inspect(page);
   assert.doesNotMatch(await page.locator("main").innerText(), /\bweb\b|alert\(/, path);
 }

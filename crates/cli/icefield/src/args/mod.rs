@@ -10,7 +10,8 @@ pub(crate) mod guest;
 pub(crate) mod solver;
 pub(crate) mod time;
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use icefield_command::environment::variable;
@@ -19,7 +20,7 @@ use icefield_spec::StackName;
 /// The options that name the cluster to talk to.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ClusterArgs {
-    /// The cluster, from `icefield context list`; with --on kubernetes, from the kubeconfig
+    /// The cluster: a context of Icefield, or with --on kubernetes of the kubeconfig
     #[arg(long, global = true, value_name = "NAME", display_order = 900)]
     pub context: Option<String>,
     /// Server URL, repeatable, instead of a context
@@ -32,12 +33,20 @@ pub struct ClusterArgs {
         display_order = 901
     )]
     pub server: Vec<String>,
+    /// The source file of the command, whose dev cluster counts before that of the working directory.
+    #[arg(skip)]
+    pub(crate) source: Option<PathBuf>,
 }
 
 impl ClusterArgs {
     /// Returns the options that name these servers.
     pub(crate) const fn of_servers(server: Vec<String>) -> Self {
-        Self { context: None, server }
+        Self { context: None, server, source: None }
+    }
+
+    /// Returns the options for a command that applies `file`.
+    pub(crate) fn for_source(&self, file: &Path) -> Self {
+        Self { source: std::fs::canonicalize(file).ok(), ..self.clone() }
     }
 
     /// Returns the context that the option or the environment names. The variable is not an alias of the option, because it must not
@@ -52,6 +61,12 @@ impl ClusterArgs {
         let context = self.context.iter().map(|name| format!("--context={name}"));
         context.chain(self.server.iter().map(|url| format!("--server={url}")))
     }
+}
+
+/// Returns the value of `--context` in a command line that has not been parsed, or cannot be.
+pub(crate) fn context_in(words: &[OsString]) -> Option<String> {
+    let mut words = words.iter().filter_map(|word| word.to_str()).skip_while(|word| !word.starts_with("--context"));
+    words.next()?.strip_prefix("--context=").or_else(|| words.next()).map(str::to_owned)
 }
 
 /// A source file and the variables passed into it.

@@ -64,6 +64,7 @@ impl ApplyArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let spec_args = &arguments.spec_args;
+    let cluster = &cluster.for_source(&spec_args.source.file);
     let saved = match spec_args.version {
         // An earlier version comes from the cluster, so FILE is not read.
         Some(_) => None,

@@ -6,7 +6,7 @@ use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate};
 use icefield_command::CommandError;
 
-use crate::args::ClusterArgs;
+use crate::args::{ClusterArgs, context_in};
 use crate::cli::Cli;
 use crate::contexts::Contexts;
 use crate::{connect, output};
@@ -69,11 +69,10 @@ fn contexts() -> Vec<CompletionCandidate> {
 /// Returns the names of the objects of these kinds; `None` if the cluster does not answer at once, because the shell is waiting.
 fn names(kinds: &[&str]) -> Option<Vec<CompletionCandidate>> {
     const TIMEOUT: Duration = Duration::from_secs(2);
-    let typed: Vec<String> = std::env::args_os().filter_map(|word| word.into_string().ok()).collect();
-    let context = typed.windows(2).find(|pair| pair[0] == "--context").map(|pair| pair[1].clone());
+    let context = context_in(&std::env::args_os().collect::<Vec<_>>());
     let servers = crate::environment::variable("ICEFIELD_SERVER").and_then(|urls| urls.into_string().ok());
     let server = servers.iter().flat_map(|urls| urls.split(',')).map(str::to_owned).collect();
-    let client = connect::find(&ClusterArgs { context, server }).ok()??;
+    let client = connect::find(&ClusterArgs { context, server, source: None }).ok()??;
     let status = async { tokio::time::timeout(TIMEOUT, client.status(None, connect::NO_WAIT)).await };
     let status = connect::runtime().ok()?.block_on(status).ok()?.ok()?;
     let services = status.services.iter().map(|service| ("service", service.name.as_str()));

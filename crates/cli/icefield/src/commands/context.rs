@@ -131,7 +131,10 @@ fn select(name: &str) -> Result<(), CommandError> {
     })?;
     #[cfg(feature = "linux")]
     Registry::open()?.deselect()?;
-    output::line(&format!("commands go to the {}", Target::Context(Box::new(login))))
+    output::line(&format!(
+        "commands go to the {}, except in other projects with a dev cluster",
+        Target::Context(Box::new(login))
+    ))
 }
 
 pub(crate) fn whoami(cluster: &ClusterArgs, arguments: &WhoamiArgs) -> Result<u8, CommandError> {

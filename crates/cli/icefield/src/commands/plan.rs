@@ -66,6 +66,7 @@ impl PlanArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
     let spec_args = &arguments.spec_args;
+    let cluster = &cluster.for_source(&spec_args.source.file);
     let needs_cluster = spec_args.version.is_some() || !spec_args.only.is_empty() || spec_args.part.stack.is_some();
     let client = match arguments.offline {
         true => None,

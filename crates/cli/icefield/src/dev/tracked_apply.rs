@@ -9,7 +9,7 @@ use icefield_spec::Revision;
 use crate::render::unschedulable_count;
 
 /// The delay before an unfinished apply is reported as in progress.
-const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
+const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(10);
 
 /// Tracks a dev cluster's latest apply until it finishes.
 #[derive(Debug)]

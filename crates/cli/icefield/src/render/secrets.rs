@@ -5,6 +5,9 @@ use super::{Table, time};
 
 /// Returns a line for each secret, without its value.
 pub(crate) fn secrets(secrets: &[SecretStatus]) -> String {
+    if secrets.is_empty() {
+        return "no secrets\n".into();
+    }
     let mut table = Table::new(["NAME", "NAMESPACE", "VERSION", "SET", "BY", "USED BY"]);
     for secret in secrets {
         let services: Vec<&str> = secret.services.iter().map(ServiceName::as_str).collect();

@@ -154,7 +154,7 @@ impl Client {
         Self { token_expiry: Some(on_expiry), ..self }
     }
 
-    /// Calls `callback` before each request that changes the replicated state, or opens a session in a replica.
+    /// Calls `callback` before each request that changes the replicated state.
     pub fn before_write(self, callback: fn()) -> Self {
         Self { before_write: Some(callback), ..self }
     }

@@ -42,7 +42,7 @@ impl Client {
     {
         let call = Call::new(operation, path, body)?;
         if let Some(callback) = self.before_write
-            && (O::OPERATION.is_write || O::OPERATION.is_duplex)
+            && O::OPERATION.is_write
         {
             callback();
         }

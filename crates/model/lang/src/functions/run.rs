@@ -112,8 +112,7 @@ pub(super) fn command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     if arg.value().unpack_str().is_some()
         && let Some(words) = words(arg.value())
     {
-        let help = format!("write {}; commands are not run through a shell", format_list(&words));
-        return arg.reject("a command is a list: the program and its arguments", help);
+        return arg.reject("a command is a list: the program and its arguments", list_hint(&words));
     }
     arg.items(|item| item.text())
 }
@@ -125,10 +124,16 @@ fn host_command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     // A path may have spaces.
     if program.trim().split_once(' ').is_some_and(|(first, _)| !first.contains('/')) {
         let words: Vec<String> = program.split_whitespace().map(str::to_owned).chain(arguments.to_vec()).collect();
-        let help = format!("write {}; commands are not run through a shell", format_list(&words));
-        return arg.reject(format!("the program's name {program:?} has a space"), help);
+        return arg.reject(format!("the program's name {program:?} has a space"), list_hint(&words));
     }
     Some(command)
+}
+
+/// Returns the hint for a command that was written as for a shell.
+fn list_hint(words: &[String]) -> String {
+    let needs_shell = words.iter().any(|word| word.contains(['|', '&', ';', '<', '>', '*', '"', '\'']));
+    let list = if needs_shell { format_list(&["sh".into(), "-c".into(), words.join(" ")]) } else { format_list(words) };
+    format!("write {list}; commands are not run through a shell")
 }
 
 /// Returns the words of a command that is written as plain text, or as a plain list where exec() is needed.

@@ -205,8 +205,7 @@ fn user(arg: &Arg<'_, '_>) -> Option<SystemUser> {
 
 fn ports(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, Port>> {
     if arg.is_list() {
-        let help =
-            "write ports = {\"http\": 80}; for Compose's \"8080:80\", also write container(publish = {\"http\": 8080})";
+        let help = "write ports = {\"http\": dynamic()}, or a number; Compose's \"8080:80\" is ports = {\"http\": 80} with container(publish = {\"http\": 8080})";
         return arg.reject("ports is a dict, which gives each port a name", help.to_owned());
     }
     let entries = arg.entries(|key, value| {

@@ -16,7 +16,7 @@ pub(super) const MAX_EXAMPLES: usize = 3;
 pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except: Option<NodeId>) -> Vec<Exclusion> {
     let world = &state.world;
     if world.order().is_empty() {
-        let fix = "declare a node or pool".into();
+        let fix = "declare a node or pool, and start its agent".into();
         return vec![Exclusion { kind: crate::RuleKind::Other, rule: "fleet".into(), nodes: 0, examples: vec![], fix }];
     }
     let rules = Rules { state, group, all: all(group, pin) };

@@ -18,7 +18,10 @@ fn no_node_is_a_reason_of_its_own() {
     let solution = fleet.solve();
     assert_eq!(solution.unplaced.len(), 2);
     let [reason] = &solution.unplaced[0].reasons[..] else { panic!("{solution:?}") };
-    assert_eq!((reason.rule.as_str(), reason.nodes, reason.fix.as_str()), ("fleet", 0, "declare a node or pool"));
+    assert_eq!(
+        (reason.rule.as_str(), reason.nodes, reason.fix.as_str()),
+        ("fleet", 0, "declare a node or pool, and start its agent")
+    );
 }
 
 #[test]

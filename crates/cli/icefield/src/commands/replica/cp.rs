@@ -95,6 +95,7 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
     // A typo should not show up in the audit log.
     std::fs::symlink_metadata(&from).map_err(|error| CommandError::new(format!("{}: {error}", from.display())))?;
     let request = SessionRequest::Unpack { path: path.to_owned() };
+    connect::announce_target();
     let session = client.session(&replica.service, replica.index, &request).await?;
     let (sender, chunks) = mpsc::channel(4);
     let packing = tokio::task::spawn_blocking(move || {

@@ -71,6 +71,10 @@ pub(super) async fn run_session(
     request: &SessionRequest,
     (has_terminal, has_input): (bool, bool),
 ) -> Result<u8, CommandError> {
+    // A script expects the stderr of its command, and nothing else.
+    if std::io::stderr().is_terminal() {
+        connect::announce_target();
+    }
     let session = client.session(&replica.service, replica.index, request).await?;
     let raw = if has_terminal && has_input { Some(RawTerminal::enter()?) } else { None };
     let end = tokio::select! {

@@ -16,6 +16,7 @@ use super::terminal;
 use crate::args::ClusterArgs;
 use crate::commands::naming::{full_name, service_or_replica};
 use crate::commands::status::unknown_service;
+use crate::commands::wait::is_job;
 use crate::{connect, output};
 
 /// The time that a replica gets to start, including the download of its image.
@@ -45,7 +46,7 @@ pub(crate) struct RunArgs {
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
     /// The command and its arguments
-    #[arg(value_name = "COMMAND", required_unless_present = "entrypoint", trailing_var_arg = true)]
+    #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     command: Vec<String>,
 }
 
@@ -67,6 +68,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RunArgs) -> Result<u8, Comm
 pub(crate) async fn execute(client: &Client, arguments: &RunArgs, hang_up: impl Future) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.replica)?;
     let service = full_name(client, &service).await?;
+    if is_job(client, &service).await {
+        return Err(
+            CommandError::new(format!("{service} is a job")).hint(format!("run it with `icefield job run {service}`"))
+        );
+    }
+    if arguments.command.is_empty() && arguments.entrypoint.is_none() {
+        return Err(
+            CommandError::new("no command was given").hint(format!("for a shell, use `icefield run {service} sh`"))
+        );
+    }
     let mut host = Host { client, service: &service, is_held: false, former_scale: None };
     let session = async {
         let replica = ReplicaId::new(service.clone(), host.start(index).await?);

@@ -102,6 +102,7 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
     };
     let replaced =
         into.as_ref().map_or(format!("the volumes of {replica} are"), |key| format!("{key} of {replica} is"));
+    crate::connect::announce_target();
     let session = client
         .session(
             &replica.service,
