@@ -17,8 +17,8 @@ export function activityPage(signal) {
     const asked = live.events.filter(({ by, subject, message }) => by && matches(by, subject, message)).slice(-ROWS).reverse();
     fill(changes, table("User changes", ["Time", "User", "Change"], asked.map(({ at, by, subject, message }) =>
       [h("time", format.time(at)), by, [h("b", subject), ` ${message}`]])));
-    const rows = entries.filter(({ who, operation, subject, outcome }) => matches(who, operation, subject, outcome)).slice(-ROWS).reverse()
-      .map(({ at, who, from, operation, subject, outcome }) => [h("time", format.time(at)), who, operation, subject, outcome, from]);
+    const rows = entries.filter(({ actor, operation, subject, outcome }) => matches(actor, operation, subject, outcome)).slice(-ROWS).reverse()
+      .map(({ at, actor, from, operation, subject, outcome }) => [h("time", format.time(at)), actor, operation, subject, outcome, from]);
     fill(audit, table("Requests", ["Time", "User", "Operation", "~Subject", "Outcome", "~From"], rows));
   }
   const reload = repeat(signal, 10_000, async () => {

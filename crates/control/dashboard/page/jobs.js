@@ -50,7 +50,7 @@ export function jobPage(signal, name) {
       : button("Run now", () => act(name, "run", "Run", `${name} will run once, outside its schedule.`));
     fill(head,
       h("div.row.apart", h("div.row", h("h1", name), runPill(runs[0])), mayChange() && control),
-      job.schedule && h("p.soft", "Runs at ", h("code", job.schedule.cron), ` (${job.schedule.timezone}), next at `, time(job.next)),
+      job.schedule && h("p.soft", "Runs at ", h("code", job.schedule.cron), ` (${job.schedule.timezone ?? "UTC"}), next at `, time(job.next)),
       found.length > 0 && findingList(found));
     fill(list, table("Runs", ["Run", "Outcome", "~Cause", "Started", "~Took", "~Node", "Log"], runs.map(row)));
   }, (error) => runs || fill(head, h("h1", name), h("p.soft", error.message)));

@@ -20,7 +20,7 @@ use icefield_spec::StackName;
 /// The options that name the cluster to talk to.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ClusterArgs {
-    /// The cluster: a context of Icefield, or with --on kubernetes of the kubeconfig
+    /// The cluster: a context, with --on kubernetes that of the kubeconfig
     #[arg(long, global = true, value_name = "NAME", display_order = 900)]
     pub context: Option<String>,
     /// Server URL, repeatable, instead of a context
