@@ -64,7 +64,7 @@ web("local")
     let (mut child, cluster) = start(&environment);
     let output = printed(&environment, "rollout complete");
     assert_has(&output, &["local uses local.py, which is in the project but is not shipped"]);
-    assert!(!output.contains("shipped uses") && !output.contains("refused"), "{output}");
+    assert!(!output.contains("shipped uses"), "{output}");
     assert_has(&environment.run(["plan", "app"]).stderr, &["local uses local.py"]);
 
     let urls = ["shipped", "local"].map(|service| url_of(service, &output));

@@ -35,7 +35,7 @@ fn crashes(status: &Status) -> Vec<(LogSource, Revision, String)> {
             let has_crashed = replica.restarts > 0 || replica.state == ReplicaState::Failed;
             has_crashed && replica.revision == Some(service.revision)
         })?;
-        let source = LogSource { name: service.name.clone(), index: crashed.index, node: None };
+        let source = LogSource { name: service.name.clone(), index: crashed.index, node: crashed.node.clone() };
         Some((source, service.revision, crashed.message.clone()?))
     });
     let jobs = status.jobs.iter().filter_map(|job| {

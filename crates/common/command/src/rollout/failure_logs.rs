@@ -13,7 +13,7 @@ pub struct LogSource {
     pub name: ServiceName,
     /// The replica or attempt.
     pub index: ReplicaIndex,
-    /// The node that has the log, if the replica no longer runs.
+    /// The node that has the log. With it, the log is found even if the replica has just been removed.
     pub node: Option<Name>,
 }
 
@@ -33,7 +33,7 @@ impl LogSource {
             let is_failed = has_failed && matches!(service_progress(service, 0), Some(Unfinished::Failed(_)));
             let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
             let replica = if is_failed { crashed.or(worst) } else { crashed };
-            Some(Self { name: service.name.clone(), index: replica?.index, node: None })
+            replica.map(|replica| Self { name: service.name.clone(), index: replica.index, node: replica.node.clone() })
         });
         let jobs = status.jobs.iter().filter(move |job| has_failed && !job.succeeded).filter_map(|job| {
             let attempt = job.last.as_ref()?.attempts.last()?;
