@@ -74,7 +74,9 @@ mod platforms {
             let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(interval = \"2s\")");
             // A busy machine must not use up the error budget.
             let lenient = faster.replace(", latency = \"300ms\"", "");
-            environment.write(&format!("shop/{}", file.file_name().display()), &lenient);
+            // Files that are dropped on the page cannot have packages.
+            let droppable = lenient.replace(", package = directory(\".\")", "");
+            environment.write(&format!("shop/{}", file.file_name().display()), &droppable);
         }
         let cluster = DevCluster::running_already(&environment);
         let printed = environment.ok(["dev", "shop", "--detach", "--timeout=5m"]);
