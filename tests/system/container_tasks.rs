@@ -111,6 +111,12 @@ fn a_failing_task_is_named_and_a_job_ends_with_its_main_container() {
     node.until("stuck", "starting", |replica| replica["state"] == "starting");
     remove_all(&node);
 
+    let typo = r#"service("typo", run = container(archive("main.tar"), ["nope"]), update = rolling(deadline = "1h"))"#;
+    node.declare(typo);
+    let failed = node.cluster.environment.run(["apply", "--yes", "--timeout=2m"]);
+    assert!(failed.code == Some(3) && failed.stderr.contains("typo/0 cannot start on"), "{failed:#?}");
+    remove_all(&node);
+
     node.declare(&format!("{HEAD}{JOBS}"));
     node.apply(&[]);
     for outcome in ["succeeded", "failed"] {

@@ -45,11 +45,9 @@ pub(crate) async fn await_ready(
         // A slow start costs few polls, and a fast one is detected quickly.
         let delay = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
         if tokio::time::timeout(delay, watch.exited()).await.is_ok() && is_waiting() {
-            let (outcome, exit) = wait_for_exit(dirs, spec, &process, &mut watch).await;
-            // Podman, like a shell, exits with these if the command is not executable, or is not found.
-            return Err(match exit.code {
-                Some(126 | 127) => StartError::unexecutable(outcome),
-                _ => StartError::retryable(outcome),
+            return Err(match wait_for_exit(dirs, spec, &process, &mut watch).await.0 {
+                Outcome::NotStarted { message } => StartError::unexecutable(message),
+                outcome => StartError::retryable(outcome),
             });
         }
     }

@@ -30,7 +30,9 @@ pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf
             return Ok(file);
         }
     }
-    Err(ExecutableNotFound::NotInPath { name: name.into(), path: path.into() })
+    // The PATH of a developer's shell would fill the screen.
+    let shown = if path.len() > 120 { format!("{}…", &path[..path.floor_char_boundary(120)]) } else { path.into() };
+    Err(ExecutableNotFound::NotInPath { name: name.into(), path: shown })
 }
 
 /// The reason why an executable was not found.

@@ -44,6 +44,8 @@ pub(super) struct Pod<'a> {
     pub(super) settings: &'a ContainerSpec,
     /// True once the supervisor has requested a stop.
     pub(super) is_stopping: bool,
+    /// True if the last start failed because the container's command is missing or not executable.
+    pub(super) is_unexecutable: bool,
     dirs: &'a ReplicaDir,
     network: Option<NetworkSetup<'a>>,
     variables: ContainerVariables<'a>,
@@ -79,7 +81,18 @@ impl<'a> Pod<'a> {
         let network = settings.network.as_ref().map(|network| NetworkSetup::new(network, spec, dirs)).transpose()?;
         let variables = ContainerVariables::new(spec, settings, secrets);
         prepare_for_runtime(&spec.groups);
-        Ok(Self { monitor, spec, settings, is_stopping: false, dirs, network, variables, running: BTreeMap::new() })
+        let running = BTreeMap::new();
+        Ok(Self {
+            monitor,
+            spec,
+            settings,
+            is_stopping: false,
+            is_unexecutable: false,
+            dirs,
+            network,
+            variables,
+            running,
+        })
     }
 
     /// Starts a container, and waits until its program runs. A stop request does not interrupt Podman, which would leave more to clean up.
@@ -101,6 +114,7 @@ impl<'a> Pod<'a> {
         // A kill or a power cut can leave runc's temporary PID file, with which it refuses to start.
         delete(PID_DIR.as_ref())?;
         fs::create_dir(PID_DIR).context("create the directory for PID files")?;
+        self.is_unexecutable = false;
         let oom_kills_before = count_oom_kills(self.spec);
         let command = self.command(container)?;
         let mut streams = ContainerStreams::default();
@@ -126,7 +140,13 @@ impl<'a> Pod<'a> {
         delete(&env_file_path(self.settings))?;
         match status.exit_status() {
             Some(0) => {}
-            Some(_) => return Err(io::Error::other(reason(&streams.finish(self.monitor)))),
+            Some(code) => {
+                let line = streams.finish(self.monitor);
+                // Podman has a shell's exit codes, but also for other files that the runtime lacks, which may yet appear.
+                self.is_unexecutable =
+                    matches!(code, 126 | 127) && (line.contains("exec: ") || line.contains("executable"));
+                return Err(io::Error::other(reason(&line)));
+            }
             None => return Err(io::Error::other("Podman was killed while it started the container")),
         }
         let conmon = read_pid(CONMON_PID)?;

@@ -51,7 +51,10 @@ pub(super) async fn run(
         terminal.drain();
     }
     // After an error the containers are killed at once: without its supervisor, a singleton has no fence.
-    let outcome = outcome?;
+    let outcome = match outcome {
+        Err(error) if pod.is_unexecutable => return Ok(Outcome::NotStarted { message: error.to_string() }),
+        outcome => outcome?,
+    };
     let kill_at = Instant::now() + spec.stop_grace.duration();
     for container in std::iter::once(&settings.main).chain(settings.sidecars.iter().rev()).chain(&settings.pause) {
         stop(&mut pod, container, kill_at).await?;
