@@ -365,6 +365,8 @@ fn an_image_is_planned_only_for_nodes_of_its_architecture() {
     };
     let spread = plan("replicas = 2");
     assert_eq!(spread.stdout.matches("place on n50").count(), 2, "{spread:#?}");
+    let offline = environment.run(["plan", "--offline"]);
+    assert_eq!(offline.stdout.matches("place on n50").count(), 2, "{offline:#?}");
     let refused = plan("require = {\"node\": \"arm\"}");
     assert!(refused.code == Some(1) && refused.stderr.contains("platform: aarch64-linux"), "{refused:#?}");
 }

@@ -11,7 +11,7 @@ pub mod packages;
 mod pipeline;
 pub mod symlinks;
 
-pub use images::{BuildSecrets, ImagePins, mounted_secrets, redact, remove_image_settings};
+pub use images::{BuildSecrets, ImagePins, mounted_secrets, pin_archives, redact, remove_image_settings};
 pub use pipeline::{
     BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments, reported_systems,
 };

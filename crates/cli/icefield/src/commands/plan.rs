@@ -110,8 +110,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {
-            let Evaluated { spec, infrastructure, .. } =
-                Source::find_project(&spec_args.source, &spec_args.compose)?.load()?;
+            let source = Source::find_project(&spec_args.source, &spec_args.compose)?;
+            let Evaluated { mut spec, infrastructure, .. } = source.load()?;
+            icefield_build::pin_archives(&mut spec, source.directory())?;
             let schedule = schedule_of(&spec, &infrastructure, false)?;
             (icefield_cluster::view::offline_report(&spec.resolve()).0, schedule)
         }

@@ -93,6 +93,31 @@ pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<Pat
     Ok(images.watched)
 }
 
+/// Pins the images of `spec` that are archives in `directory`, so that a plan without a cluster knows their architectures. It needs
+/// neither the network nor a build, and reads nothing if all machines have one architecture.
+///
+/// # Errors
+/// An archive is invalid, or fits no machine.
+pub fn pin_archives(spec: &mut Spec, directory: &Path) -> Result<(), CommandError> {
+    let systems: BTreeSet<String> = spec.machines().map(|machine| machine.system.clone()).collect();
+    if systems.len() < 2 {
+        return Ok(());
+    }
+    let store = ImageStore::open(&systems)?;
+    let mut result = Ok(());
+    let services = spec.services.values_mut().map(|service| &mut service.unit);
+    for unit in services.chain(spec.jobs.values_mut().map(|job| &mut job.unit)) {
+        unit.run.for_each_container_mut(|container| {
+            if let (Image::Archive { archive }, None, Ok(())) = (&container.image, &container.stored, &result) {
+                let read =
+                    crate::packages::within(directory, archive).and_then(|path| layout::read_archive(&store, &path));
+                result = read.map(|stored| container.stored = Some(stored));
+            }
+        });
+    }
+    result
+}
+
 /// Returns the extra time that a node gets to download and unpack large images: a minute for each full 256 MiB.
 fn transfer_time(unit: &Unit) -> Millis {
     let Ok(packages) = crate::packages::open() else { return Millis::default() };
