@@ -74,12 +74,37 @@ web("local")
         environment.write(script, &PAGE.replace("v1", "v2"));
         wait_for("the new page", || get(url).as_deref() == Some("v2"));
     }
+    wait_for("the end of the restart", || {
+        printed(&environment, "restarting local").split_once("restarting local").unwrap().1.contains("rollout complete")
+    });
     cluster.until("all is healthy", all_healthy);
     environment.ok(["dev", "kill-node", "a"]);
     wait_for("a page after the failover", || get(&urls[0]).is_some());
 
     environment.write(scripts[0], "import os\nos.environ['DATABASE_URL']\n");
     printed(&environment, "> KeyError: 'DATABASE_URL'");
+    // A script that is not shipped keeps its revision, however often it is saved.
+    for variable in ["FIRST", "SECOND"] {
+        environment.write(scripts[1], &format!("import os\nos.environ['{variable}']\n"));
+        printed(&environment, &format!("> KeyError: '{variable}'"));
+    }
+    assert_eq!(environment.run(["dev", "--stop"]).code, Some(0));
+    child.wait().unwrap();
+}
+
+#[test]
+fn memory_over_the_limit_is_reported_even_if_nothing_enforces_it() {
+    require::program("python3");
+    let environment = TestEnvironment::without_waits();
+    let service = r#"service("big", memory = "32MiB",
+    run = exec(["python3", "-c", "import time; cache = b'x' * (100 << 20); time.sleep(999)"]))"#;
+    environment.write("app/icefield.star", &format!("{NODES}{service}"));
+    let (mut child, _cluster) = start(&environment);
+    // As root, the kernel enforces the limit.
+    wait_for("a note", || {
+        let output = printed(&environment, "dashboard");
+        output.contains("over its limit of 32MiB") || output.contains("out of memory")
+    });
     assert_eq!(environment.run(["dev", "--stop"]).code, Some(0));
     child.wait().unwrap();
 }

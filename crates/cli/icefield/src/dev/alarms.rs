@@ -4,45 +4,72 @@ use std::time::Duration;
 use icefield_api::{ReplicaState, Status};
 use icefield_client::Client;
 use icefield_command::rollout::LogSource;
-use icefield_spec::{Revision, ServiceName};
+use icefield_spec::{Revision, Timestamp};
 use tokio::sync::{mpsc, watch};
 
-/// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note for each revision.
+/// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note for each rollout.
 pub(super) async fn report_crashes(
     client: Client,
     mut statuses: watch::Receiver<Option<Status>>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut reported: BTreeMap<ServiceName, Revision> = BTreeMap::new();
+    let mut reported = BTreeMap::new();
+    let mut before: Vec<Crash> = Vec::new();
     while statuses.changed().await.is_ok() {
-        let crashes = statuses.borrow_and_update().as_ref().map(crashes).unwrap_or_default();
-        for (source, revision, reason) in crashes {
-            if reported.insert(source.name.clone(), revision) != Some(revision) {
+        let now = statuses.borrow_and_update().as_ref().map(crashes).unwrap_or_default();
+        // When a restart begins, the replicas still show the crash that it is meant to fix.
+        for crash in now.iter().filter(|crash| !before.iter().any(|old| old.is_same(crash))) {
+            let Crash { source, revision, rollout, reason, .. } = crash;
+            if reported.insert(source.name.clone(), (*revision, *rollout)) != Some((*revision, *rollout)) {
                 let mut lines = vec![format!("{}/{}: {reason}", source.name, source.index)];
                 lines.extend(source.tail(&client).await);
                 // Without a receiver, the cluster is stopping.
                 let _ = notes.send(lines.join("\n"));
             }
         }
+        before = now;
     }
 }
 
-/// Returns the log, the revision and the reason of one crash of each service and job.
-fn crashes(status: &Status) -> Vec<(LogSource, Revision, String)> {
-    let services = status.services.iter().filter_map(|service| {
+/// The last crash of a replica, or the failed run of a job.
+struct Crash {
+    source: LogSource,
+    revision: Revision,
+    /// The start of the service's last rollout.
+    rollout: Option<Timestamp>,
+    restarts: u32,
+    reason: String,
+}
+
+impl Crash {
+    fn is_same(&self, other: &Self) -> bool {
+        (&self.source, self.revision, self.restarts) == (&other.source, other.revision, other.restarts)
+    }
+}
+
+/// Returns the crashes of all replicas and jobs.
+fn crashes(status: &Status) -> Vec<Crash> {
+    let services = status.services.iter().flat_map(|service| {
         // A replica that has worked is restarted so quickly that its failed state may never be reported.
-        let crashed = service.replicas.iter().find(|replica| {
+        let crashed = service.replicas.iter().filter(|replica| {
             let has_crashed = replica.restarts > 0 || replica.state == ReplicaState::Failed;
             has_crashed && replica.revision == Some(service.revision)
-        })?;
-        let source = LogSource { name: service.name.clone(), index: crashed.index, node: crashed.node.clone() };
-        Some((source, service.revision, crashed.message.clone()?))
+        });
+        crashed.filter_map(|replica| {
+            Some(Crash {
+                source: LogSource { name: service.name.clone(), index: replica.index, node: replica.node.clone() },
+                revision: service.revision,
+                rollout: service.rollout.as_ref().map(|rollout| rollout.started),
+                restarts: replica.restarts,
+                reason: replica.message.clone()?,
+            })
+        })
     });
     let jobs = status.jobs.iter().filter_map(|job| {
         let run = job.last.as_ref().filter(|run| run.outcome == Some(icefield_api::RunOutcome::Failed))?;
         let attempt = run.attempts.last()?;
         let source = LogSource { name: job.name.clone(), index: attempt.index, node: attempt.node.clone() };
-        Some((source, run.revision, run.message.clone()))
+        Some(Crash { source, revision: run.revision, rollout: None, restarts: 0, reason: run.message.clone() })
     });
     services.chain(jobs).collect()
 }

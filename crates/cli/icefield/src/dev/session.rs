@@ -28,6 +28,7 @@ use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
 use crate::commands::dashboard;
 use crate::compose::build_secrets;
+use crate::connect::NO_WAIT;
 use crate::output::Terminal;
 use crate::render;
 use crate::render::LiveText;
@@ -265,22 +266,28 @@ impl Session<'_> {
                 statuses.mark_changed();
             }
             for service in self.scripts.changed() {
-                self.restart(client, &service).await?;
+                if let Some(restarted) = self.restart(client, &service).await? {
+                    latest = restarted;
+                }
             }
         }
     }
 
     /// Restarts a service whose script has changed.
-    async fn restart(&mut self, client: &Client, service: &ServiceName) -> Result<(), CommandError> {
+    async fn restart(&mut self, client: &Client, service: &ServiceName) -> Result<Option<TrackedApply>, CommandError> {
+        let start = Instant::now();
         let mut result = client.rollout(service, RolloutAction::Restart).await;
         // The script was broken when its rollout began.
         if result.is_err() {
             result = client.rollout(service, RolloutAction::Retry).await.or(result);
         }
-        match result {
-            Ok(_) => self.live.note(&format!("{} restarting {service}, whose script has changed", style("…").yellow())),
-            Err(error) => self.live.note(&format!("{} cannot restart {service}: {error}", style("!").yellow())),
+        if let Err(error) = result {
+            self.live.note(&format!("{} cannot restart {service}: {error}", style("!").yellow()))?;
+            return Ok(None);
         }
+        self.live.note(&format!("{} restarting {service}, whose script has changed", style("…").yellow()))?;
+        let status = client.status(None, NO_WAIT).await.ok();
+        Ok(status.and_then(|status| Some(TrackedApply::new(status.revision?, start).since(status.index))))
     }
 
     /// Starts agents for the nodes of a spec that someone has applied manually.
