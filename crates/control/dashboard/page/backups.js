@@ -6,21 +6,41 @@ import * as format from "./format.js";
 
 /** The maximum number of volumes that are listed. Those with a problem come first. */
 const VOLUMES = 50;
+/** The time to wait for a fresh list of snapshots. */
+const LIST_SECONDS = 15;
 
 const rank = ({ lost, latest, outcomes }) => (lost || outcomes?.backup?.failure || outcomes?.verify?.failure ? 0 : latest ? 2 : 1);
 
 const ownerLink = ({ shared, service, index }) => (shared || index == null ? format.volumeOwner({ shared, service, index }) : [serviceLink(service), `/${index}`]);
 
+/** Has a node list the snapshots of `owner`. Returns them, the newest first, and whether the list is fresh. */
+async function listSnapshots(owner) {
+  await call("backups/request", { body: { owner, kind: "list" } });
+  for (let tries = LIST_SECONDS * 2; ; tries--) {
+    const { volumes, repositories = [] } = await call("backups/show", { body: { owner } });
+    const isFresh = !volumes.some(({ tasks = [] }) => tasks.some(({ kind }) => kind === "list"));
+    const snapshots = repositories.flatMap(({ key, snapshots }) => snapshots.map((snapshot) => ({ ...snapshot, key })));
+    if (isFresh || !tries) return [snapshots.sort((one, other) => other.time - one.time), isFresh];
+    await new Promise((resolve) => setTimeout(resolve, 500));
+  }
+}
+
 async function restore(owner) {
   const name = format.volumeOwner(owner);
-  const { repositories = [] } = await call("backups/show", { body: { owner } });
-  const snapshots = repositories.flatMap(({ key, snapshots }) => snapshots.map((snapshot) => ({ ...snapshot, key }))).sort((one, other) => other.time - one.time);
-  const choice = h("select", { required: true }, snapshots.map(({ id, time, key }) => h("option", { value: id }, `${format.date(time)}, ${format.clock(time)} (${key})`)));
-  const { emptied = [] } = await call("backups/restore/preview", { body: { owner } });
+  const [snapshots, isFresh] = await listSnapshots(owner);
+  const warnings = h("div.stack.tight");
+  const preview = async () => {
+    const { emptied = [] } = await call("backups/restore/preview", { body: { owner, snapshot: choice.value || undefined } });
+    fill(warnings, emptied.map(([other, key]) => h("p.warn", `${format.volumeOwner(other)} ${key} has no backup, and will start empty.`)));
+  };
+  const choice = h("select", { required: true, onchange: () => preview().catch((error) => fill(warnings, h("p.bad", error.message))) },
+    snapshots.map(({ id, time, key }) => h("option", { value: id }, `${format.date(time)}, ${format.clock(time)} (${key})`)));
+  await preview();
   const explanation = [
     field("Backup", choice),
+    !isFresh && h("p.warn", "The target has not answered. It may have other backups than these."),
     h("p", `${name} will restart, and will not see what was written after this backup. Its current volumes are kept as orphans.`),
-    emptied.map(([other, key]) => h("p.warn", `${format.volumeOwner(other)} ${key} has no backup, and will start empty.`)),
+    warnings,
   ];
   if (!(await confirmed("Restore", explanation))) return null;
   await call("backups/restore", { body: { owner, snapshot: choice.value } });
