@@ -1,5 +1,7 @@
 # Starts PostgreSQL on the volume "data", which is empty the first time.
 set -e
+# Debian and Ubuntu keep the server's programs out of PATH.
+for directory in /usr/lib/postgresql/*/bin; do PATH=$directory:$PATH; done
 if [ ! -e "$VOLUME_DATA/PG_VERSION" ]; then
     initdb --pgdata="$VOLUME_DATA" --username=app --pwfile="$FILE_PASSWORD" --auth=scram-sha-256
     echo "host all all all scram-sha-256" >> "$VOLUME_DATA/pg_hba.conf"
