@@ -41,6 +41,8 @@ fn stopping_a_dev_cluster_does_not_send_commands_to_the_login() {
     assert_has(&run_in(environment, "elsewhere", &["apply", "../project", "--yes"]).stderr, &["is not running"]);
     let hint = run_in(environment, "project", &["--context", "default", "stop", "idle"]).stderr;
     assert_has(&hint, &["`icefield --context default service scale idle 0`"]);
+    let hint = run_in(environment, "project", &["stop", "idle", "--server=https://a:1"]).stderr;
+    assert_has(&hint, &["`icefield --server https://a:1 service scale idle 0`"]);
     assert!(!secrets_of_real().contains("API_KEY"));
     assert_eq!(run_in(environment, "project", &["context", "use", "default"]).code, Some(0));
     assert_has(&run_in(environment, "project/src", &import).stderr, &["→ cluster default at https://"]);

@@ -6,7 +6,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_api::ClusterVersion;
 use icefield_command::CommandError;
 
-use crate::args::{ClusterArgs, context_in};
+use crate::args::ClusterArgs;
 use crate::command_groups::{group_commands_in_help, shorten_help};
 use crate::environment::ignore_empty_env_vars;
 use crate::platform::{Delegation, Platform, unsupported};
@@ -43,9 +43,9 @@ impl Cli {
         let name = command_line.next();
         let typed: Vec<OsString> = command_line.collect();
         // Before the parser, whose errors have hints too.
-        context_in(&typed).iter().for_each(|context| output::name_context_in_hints(context));
+        ClusterArgs::typed_in(&typed).target_option().into_iter().for_each(output::repeat_in_hints);
         let arguments = guesses::interpret(&program, typed)
-            .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, output::with_context(&text)))?;
+            .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, output::with_target(&text)))?;
         if !arguments.iter().any(|word| word == "--help" || word == "help") {
             program = shorten_help(program);
         }

@@ -7,31 +7,31 @@ use icefield_command::paint::{escaped_json, safe_for_terminal, safe_program_line
 use icefield_command::{CommandError, MessageKind, Reporter};
 use serde::Serialize;
 
-/// The value of `--context`.
-static CONTEXT: OnceLock<String> = OnceLock::new();
+/// The option with which the command line names its cluster, such as `--context staging`.
+static TARGET_OPTION: OnceLock<String> = OnceLock::new();
 
-/// Makes all later hints name this context. Otherwise a pasted hint would go to another cluster than the command that printed it.
-pub(crate) fn name_context_in_hints(context: &str) {
-    CONTEXT.get_or_init(|| context.to_owned());
+/// Makes all later hints repeat this option. Otherwise a pasted hint would go to another cluster than the command that printed it.
+pub(crate) fn repeat_in_hints(option: String) {
+    TARGET_OPTION.get_or_init(|| option);
 }
 
-/// Adds `--context` to the commands that `text` has in backticks, unless they talk to no cluster, or to a new one.
-pub(crate) fn with_context(text: &str) -> String {
+/// Adds that option to the commands that `text` has in backticks, unless they talk to no cluster, or to a new one.
+pub(crate) fn with_target(text: &str) -> String {
     const PROGRAM: &str = "`icefield ";
-    let Some(context) = CONTEXT.get() else { return text.to_owned() };
+    const EXEMPT: [&str; 9] = ["--", "agent", "context", "dev", "docs", "init", "install", "login", "server"];
+    let Some(option) = TARGET_OPTION.get() else { return text.to_owned() };
     let mut parts = text.split(PROGRAM);
     let mut whole = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let is_exempt =
-            ["--context", "context", "dev", "docs", "init", "login"].iter().any(|word| part.starts_with(word));
-        whole += &if is_exempt { format!("{PROGRAM}{part}") } else { format!("{PROGRAM}--context {context} {part}") };
+        let is_exempt = EXEMPT.iter().any(|word| part.starts_with(word));
+        whole += &if is_exempt { format!("{PROGRAM}{part}") } else { format!("{PROGRAM}{option} {part}") };
     }
     whole
 }
 
 /// Writes human-readable text to stdout.
 pub fn print(text: &str) -> Result<(), CommandError> {
-    write(safe_for_terminal(&with_context(text)).as_bytes())
+    write(safe_for_terminal(&with_target(text)).as_bytes())
 }
 
 /// Writes `text` and a newline to stdout.
@@ -71,7 +71,7 @@ pub(crate) fn program_line(head: &str, line: &[u8]) -> Result<(), CommandError> 
 
 /// Writes human-readable text to stderr, and ignores errors: nobody may be reading it.
 pub fn print_to_stderr(text: &str) {
-    let _ = std::io::stderr().lock().write_all(safe_for_terminal(&with_context(text)).as_bytes());
+    let _ = std::io::stderr().lock().write_all(safe_for_terminal(&with_target(text)).as_bytes());
 }
 
 /// Writes an error to stderr.

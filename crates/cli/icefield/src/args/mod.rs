@@ -44,6 +44,21 @@ impl ClusterArgs {
         Self { context: None, server, source: None }
     }
 
+    /// Finds the options in a command line that cannot be parsed, or not yet.
+    pub(crate) fn typed_in(words: &[OsString]) -> Self {
+        let words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
+        let words: Vec<&str> = words.flat_map(|word| word.splitn(2, '=')).collect();
+        let values = |option| words.array_windows().filter(move |[name, _]| *name == option).map(|[_, value]| *value);
+        let server = values("--server").flat_map(|urls| urls.split(',')).map(str::to_owned).collect();
+        Self { context: values("--context").next().map(str::to_owned), server, source: None }
+    }
+
+    /// Returns the option that selects the cluster, as a user would type it.
+    pub(crate) fn target_option(&self) -> Option<String> {
+        let server = (!self.server.is_empty()).then(|| format!("--server {}", self.server.join(",")));
+        self.context.as_ref().map(|name| format!("--context {name}")).or(server)
+    }
+
     /// Returns the options for a command that applies `file`.
     pub(crate) fn for_source(&self, file: &Path) -> Self {
         Self { source: std::fs::canonicalize(file).ok(), ..self.clone() }
@@ -61,12 +76,6 @@ impl ClusterArgs {
         let context = self.context.iter().map(|name| format!("--context={name}"));
         context.chain(self.server.iter().map(|url| format!("--server={url}")))
     }
-}
-
-/// Returns the value of `--context` in a command line that has not been parsed, or cannot be.
-pub(crate) fn context_in(words: &[OsString]) -> Option<String> {
-    let mut words = words.iter().filter_map(|word| word.to_str()).skip_while(|word| !word.starts_with("--context"));
-    words.next()?.strip_prefix("--context=").or_else(|| words.next()).map(str::to_owned)
 }
 
 /// A source file and the variables passed into it.

@@ -6,7 +6,7 @@ use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate};
 use icefield_command::CommandError;
 
-use crate::args::{ClusterArgs, context_in};
+use crate::args::ClusterArgs;
 use crate::cli::Cli;
 use crate::contexts::Contexts;
 use crate::{connect, output};
@@ -69,10 +69,14 @@ fn contexts() -> Vec<CompletionCandidate> {
 /// Returns the names of the objects of these kinds; `None` if the cluster does not answer at once, because the shell is waiting.
 fn names(kinds: &[&str]) -> Option<Vec<CompletionCandidate>> {
     const TIMEOUT: Duration = Duration::from_secs(2);
-    let context = context_in(&std::env::args_os().collect::<Vec<_>>());
-    let servers = crate::environment::variable("ICEFIELD_SERVER").and_then(|urls| urls.into_string().ok());
-    let server = servers.iter().flat_map(|urls| urls.split(',')).map(str::to_owned).collect();
-    let client = connect::find(&ClusterArgs { context, server, source: None }).ok()??;
+    // The shell passes the line after a `--`.
+    let line: Vec<_> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
+    let mut cluster = ClusterArgs::typed_in(&line);
+    if cluster.server.is_empty() {
+        let servers = crate::environment::variable("ICEFIELD_SERVER").and_then(|urls| urls.into_string().ok());
+        cluster.server.extend(servers.iter().flat_map(|urls| urls.split(',')).map(str::to_owned));
+    }
+    let client = connect::find(&cluster).ok()??;
     let status = async { tokio::time::timeout(TIMEOUT, client.status(None, connect::NO_WAIT)).await };
     let status = connect::runtime().ok()?.block_on(status).ok()?.ok()?;
     let services = status.services.iter().map(|service| ("service", service.name.as_str()));

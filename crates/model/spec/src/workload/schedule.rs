@@ -188,9 +188,16 @@ impl InvalidSchedule {
     /// Returns advice on how to fix the error.
     pub fn help(&self) -> String {
         match self {
-            Self::Pattern { .. } => {
-                "write minute, hour, day of the month, month and day of the week, like \"30 3 * * mon-fri\"".into()
+            Self::Pattern { pattern, .. } => match pattern.trim_start_matches('@') {
+                "hourly" => "write \"0 * * * *\"",
+                "daily" | "midnight" => "write \"0 0 * * *\"",
+                "weekly" => "write \"0 0 * * sun\"",
+                "monthly" => "write \"0 0 1 * *\"",
+                "yearly" | "annually" => "write \"0 0 1 1 *\"",
+                every if every.starts_with("every") => "write \"*/5 * * * *\" for every five minutes",
+                _ => "write minute, hour, day of the month, month and day of the week, like \"30 3 * * mon-fri\"",
             }
+            .into(),
             Self::Timezone { name } => {
                 let database = TimeZoneDatabase::bundled();
                 let names: Vec<String> = database.available().map(|name| name.to_string()).collect();
