@@ -43,31 +43,37 @@ fn stopping_a_dev_cluster_does_not_send_commands_to_the_login() {
     assert_has(&hint, &["`icefield --context default service scale idle 0`"]);
     let hint = run_in(environment, "project", &["stop", "idle", "--server=https://a:1"]).stderr;
     assert_has(&hint, &["`icefield --server https://a:1 service scale idle 0`"]);
+    assert_has(&run_in(environment, "project", &["logout"]).stderr, &["`icefield --context default logout`"]);
     assert!(!secrets_of_real().contains("API_KEY"));
     assert_eq!(run_in(environment, "project", &["context", "use", "default"]).code, Some(0));
     assert_has(&run_in(environment, "project/src", &import).stderr, &["→ cluster default at https://"]);
     assert_has(&secrets_of_real(), &["API_KEY"]);
+    assert_eq!(run_in(environment, "project", &["context", "use", "dev"]).code, Some(0));
+    assert_has(&run_in(environment, "project/src", &import).stderr, &["is not running"]);
+    // The dev cluster was started in the directory above, which keeps its own selection.
+    assert_has(&run_in(environment, "", &["whoami"]).stderr, &["is not running"]);
+    assert_has(&run_in(environment, "elsewhere", &["context", "use", "dev"]).stderr, &["has no dev cluster"]);
 }
 
 #[test]
 fn each_project_has_its_own_dev_cluster() {
     let environment = TestEnvironment::without_waits();
     environment.write("elsewhere/.keep", "");
-    let clusters = ["a", "b"].map(|name| {
-        environment.write(&format!("{name}/icefield.star"), &IDLE.replace("demo", name));
+    let clusters = [("a", "b/a"), ("b", "b")].map(|(name, directory)| {
+        environment.write(&format!("{directory}/icefield.star"), &IDLE.replace("demo", name));
         let cluster = DevCluster::with_data(&environment, environment.path(&format!("data-{name}")));
-        let data = format!("--data=../data-{name}");
-        assert_eq!(run_in(&environment, name, &["dev", "--detach", "--servers=1", &data]).code, Some(0));
+        let data = format!("--data={}", environment.path(&format!("data-{name}")).display());
+        assert_eq!(run_in(&environment, directory, &["dev", "--detach", "--servers=1", &data]).code, Some(0));
         cluster
     });
-    assert_has(&run_in(&environment, "a", &["status"]).stdout, &["cluster a "]);
+    assert_has(&run_in(&environment, "b/a", &["status"]).stdout, &["cluster a "]);
     assert_has(&run_in(&environment, "b", &["status"]).stdout, &["cluster b "]);
     assert_has(&run_in(&environment, "elsewhere", &["status"]).stderr, &["several dev clusters"]);
-    assert_has(&run_in(&environment, "a", &["dev", "--stop"]).stdout, &["stopped"]);
-    // The remaining one does not take its place.
-    assert_has(&run_in(&environment, "a", &["status"]).stderr, &["no cluster is running"]);
+    assert_has(&run_in(&environment, "b/a", &["dev", "--stop"]).stdout, &["stopped"]);
+    // The remaining one does not take its place, although its project contains the other.
+    assert_has(&run_in(&environment, "b/a", &["status"]).stderr, &["no cluster is running"]);
     assert_has(
-        &run_in(&environment, "a", &["dev", "--stop"]).stdout,
+        &run_in(&environment, "b/a", &["dev", "--stop"]).stdout,
         &["no dev cluster is running for this directory"],
     );
     assert_has(&run_in(&environment, "b", &["status"]).stdout, &["cluster b "]);

@@ -31,6 +31,9 @@ struct Entry {
 struct Selection {
     /// True for the directory of a source file, which selects the cluster for its subdirectories too.
     is_project: bool,
+    /// True while the user has chosen a context instead.
+    #[serde(default)]
+    is_paused: bool,
 }
 
 impl Registry {
@@ -87,31 +90,40 @@ impl Registry {
     pub fn select(&self, file: &Path, started_in: &Path) -> Result<(), CommandError> {
         private_directory(&self.directory.join("selected"))?;
         // That directory may be another project's.
-        if !self.selection(started_in).exists() {
-            write_json(&self.selection(started_in), &Selection { is_project: false })?;
-        }
-        write_json(&self.selection(&project_of(file)), &Selection { is_project: true })
+        let is_project = self.read_selection(started_in).is_some_and(|known| known.is_project);
+        write_json(&self.selection(started_in), &Selection { is_project, is_paused: false })?;
+        write_json(&self.selection(&project_of(file)), &Selection { is_project: true, is_paused: false })
     }
 
     /// Lets commands in the working directory go to the current context again.
     pub fn deselect(&self) -> Result<(), CommandError> {
-        Ok(self.selections().iter().try_for_each(fs::remove_file)?)
+        self.set_paused(true).map(drop)
+    }
+
+    /// Undoes [`Self::deselect`]. Returns false if the working directory has never had a dev cluster.
+    pub fn reselect(&self) -> Result<bool, CommandError> {
+        self.set_paused(false)
+    }
+
+    /// Changes only the innermost mark, because the others are those of other projects.
+    fn set_paused(&self, is_paused: bool) -> Result<bool, CommandError> {
+        let Some((directory, selection)) = self.selections().next() else { return Ok(false) };
+        write_json(&self.selection(directory), &Selection { is_paused, ..selection }).map(|()| true)
     }
 
     /// Returns true if commands in the working directory are meant for a dev cluster, whether it is running or not.
     pub fn is_selected(&self) -> bool {
-        !self.selections().is_empty()
+        self.selections().next().is_some_and(|(_, selection)| !selection.is_paused)
     }
 
-    /// Returns the files that select a dev cluster for the working directory.
-    fn selections(&self) -> Vec<PathBuf> {
-        let here = &self.here;
-        let selection_of = |directory: &Path| {
-            let file = self.selection(directory);
-            let selection: Selection = serde_json::from_slice(&read_private(&file).ok()?).ok()?;
-            (selection.is_project || directory == here).then_some(file)
-        };
-        here.ancestors().filter_map(selection_of).collect()
+    /// Returns the marks that apply to the working directory, the innermost first.
+    fn selections(&self) -> impl Iterator<Item = (&Path, Selection)> {
+        let marks = self.here.ancestors().filter_map(|directory| Some((directory, self.read_selection(directory)?)));
+        marks.filter(|(directory, selection)| selection.is_project || *directory == self.here)
+    }
+
+    fn read_selection(&self, directory: &Path) -> Option<Selection> {
+        serde_json::from_slice(&read_private(&self.selection(directory)).ok()?).ok()
     }
 
     /// Returns the running cluster of the innermost project around the working directory, else the one that was started there. In a
@@ -124,6 +136,10 @@ impl Registry {
             (depth, running.started_in == *here)
         };
         let mut running = self.running();
+        // The cluster of an outer or another project never stands in for one that has stopped.
+        if let Some((project, _)) = self.selections().find(|(_, selection)| selection.is_project) {
+            running.retain(|running| project_of(&running.file) == project || running.started_in == *here);
+        }
         let closest = running.iter().map(closeness).max();
         if closest == Some((None, false)) && self.is_selected() {
             return Ok(None);

@@ -120,9 +120,14 @@ fn select(name: &str) -> Result<(), CommandError> {
     #[cfg(feature = "linux")]
     if name == DEV_CONTEXT {
         let registry = Registry::open()?;
-        let running = registry.require(None)?;
-        registry.select(&running.file, &running.started_in)?;
-        return output::line(&format!("commands in its project go to the {}", Target::Dev(running)));
+        if !registry.reselect()? {
+            return Err(CommandError::new("this directory has no dev cluster")
+                .hint("start one with `icefield dev`, or add `--context dev` to use that of another project"));
+        }
+        return output::line(&match registry.find(None)? {
+            Some(running) => format!("commands here go to the {}", Target::Dev(running)),
+            None => "commands here go to this project's dev cluster; start it with `icefield dev`".into(),
+        });
     }
     let login = Contexts::update(|contexts| {
         let login = contexts.require(name)?.clone();
@@ -156,6 +161,12 @@ pub(crate) fn whoami(cluster: &ClusterArgs, arguments: &WhoamiArgs) -> Result<u8
 }
 
 pub(crate) fn log_out(cluster: &ClusterArgs) -> Result<u8, CommandError> {
+    #[cfg(feature = "linux")]
+    if cluster.context_name().is_none() && cluster.server.is_empty() && Registry::open()?.is_selected() {
+        let name = Contexts::load()?.current.unwrap_or_else(|| "NAME".into());
+        return Err(CommandError::new("commands here go to a dev cluster, which has no login")
+            .hint(format!("to log out of another cluster, use `icefield --context {name} logout`")));
+    }
     let name = Contexts::update(|contexts| {
         let login = match (cluster.context_name(), cluster.server.as_slice()) {
             (Some(name), _) => Some(contexts.require(&name)?),

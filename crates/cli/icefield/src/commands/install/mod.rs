@@ -40,7 +40,7 @@ pub(crate) struct InstallArgs {
     /// Install on this remote machine instead of locally
     #[arg(long, value_name = "ssh://USER@HOST")]
     on: Option<SshTarget>,
-    /// Bootstrap a new cluster with this machine as its first server, and log in to it
+    /// Bootstrap a new cluster with this machine as its first server, and log in to it; --context names the login
     #[arg(long, conflicts_with_all = ["as_server", "token"])]
     new_cluster: bool,
     /// Restore the new cluster from the backups in this target, such as `s3:https://HOST/BUCKET/PREFIX`. Its credentials are taken from

@@ -61,7 +61,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &LoginArgs) -> Result<u8, Co
     };
     // A user who is logged in can refresh the servers' URLs without giving the token again. The token pins its cluster's CA, so no other
     // cluster gets it.
-    let text = match login.or_else(|| contexts.current()) {
+    let text = match login.or_else(|| contexts.for_servers(&urls)).or_else(|| contexts.current()) {
         Some(known) if text.trim().is_empty() => known.token.clone(),
         _ => text,
     };
