@@ -98,6 +98,20 @@ fn a_crash_loop_is_tolerated_only_while_another_service_starts() {
 }
 
 #[test]
+fn a_crash_loop_gets_its_whole_deadline_while_a_service_that_it_uses_starts() {
+    for (uses, expected) in [(vec![], RolloutState::RolledBack), (vec!["db".parse().unwrap()], RolloutState::Done)] {
+        let mut next = web(3, "v2-patient", 1);
+        next.services.insert("db".parse().unwrap(), web(3, "v1", 1).services["web"].clone());
+        let service = next.services.get_mut("web").unwrap();
+        service.update.deadline = icefield_spec::Millis::new(11_000);
+        service.unit.uses = uses;
+        let mut world = World::settled(&web(3, "v1", 1));
+        world.apply(&next);
+        world.until(25_000, |world| world.rollout() == expected);
+    }
+}
+
+#[test]
 fn a_version_has_failed_when_it_is_not_restarted_any_more() {
     let mut next = web(3, "v2-crash", 4);
     next.services.get_mut("web").unwrap().unit.restart.attempts = Some(1);

@@ -4,6 +4,7 @@ use icefield_spec::{Millis, ReplicaIndex, ServiceName, Timestamp};
 use super::view::RolloutView;
 use crate::reconcile::awaits_driver;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
+use crate::state::ServiceRecord;
 
 /// The number of crashes tolerated while a new replica's dependencies come up.
 const MAX_CRASHES: u32 = 3;
@@ -103,15 +104,26 @@ impl RolloutView<'_> {
     /// Returns true if another service of the namespace is rolling out, or has been within `time`. A service can depend on it without
     /// saying so, and a database without a health check counts as ready long before it is.
     fn has_starting_neighbour(&self, time: Millis) -> bool {
-        let is_used = |name: &ServiceName| {
-            name.namespace() == self.name.namespace()
-                || self.service.unit.peers().iter().any(|peer| peer.literal().name() == name.name())
-        };
         self.state.services.iter().any(|(name, record)| {
             let is_recent =
                 record.rollout.state == RolloutState::Progressing || self.now - record.rollout.stepped < time;
-            name != self.name && is_recent && is_used(name)
+            name != self.name && is_recent && (name.namespace() == self.name.namespace() || self.uses(name))
         })
+    }
+
+    fn uses(&self, name: &ServiceName) -> bool {
+        self.service.unit.peers().iter().any(|peer| peer.literal().name() == name.name())
+    }
+
+    /// Returns a service that this one uses, and whose rollout has overlapped this one. It may have come up only recently, or not yet
+    /// if it has no health check, and the backoff may be long by now.
+    fn awaited_service(&self) -> Option<&ServiceName> {
+        let overlaps = |record: &ServiceRecord| {
+            record.rollout.is_in_progress() || record.rollout.ended >= Some(self.record.rollout.started)
+        };
+        let mut services = self.state.services.iter();
+        let awaited = services.find(|(name, record)| *name != self.name && overlaps(record) && self.uses(name));
+        awaited.map(|(name, _)| name)
     }
 
     /// Returns the reason if systemd has given up on a unit of a new revision. Waiting would not help.
@@ -164,6 +176,11 @@ impl RolloutView<'_> {
                 "; if it is only slow to start, raise the `grace` of its health check (`start_period` in Compose)"
             }
             None => "",
+        };
+        let has_crashed = replica.report.is_some_and(|report| report.restarts > 0);
+        let advice = match self.awaited_service().filter(|_| has_crashed) {
+            Some(used) => format!("; if it only needs {used} to be healthy first, add after = [\"{}\"]", used.name()),
+            None => advice.to_owned(),
         };
         Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
@@ -218,8 +235,8 @@ impl RolloutView<'_> {
     }
 
     /// Returns the reason if `replica` has exceeded its restart policy, or is in a crash loop. A process that exits because its database is
-    /// not up yet has not failed, so it gets a fraction of the step's deadline while other services start. A retry ignores earlier crashes:
-    /// such replicas get the full deadline.
+    /// not up yet has not failed, so it gets a fraction of the step's deadline while other services start, and all of it for one that it
+    /// uses. A retry ignores earlier crashes: such replicas get the full deadline.
     fn crashes(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let assignment = replica.assignment?;
         let report = replica.report?;
@@ -231,7 +248,7 @@ impl RolloutView<'_> {
         let grace = self.service.update.deadline / CRASH_GRACE_DIVISOR;
         let had_its_chance = report.restarts >= MAX_CRASHES && self.time_since(self.started(replica)) >= grace
             || report.restarts >= MAX_LONE_CRASHES && !self.has_starting_neighbour(grace);
-        if !had_its_chance && !policy.is_exhausted(report.restarts) {
+        if (!had_its_chance || self.awaited_service().is_some()) && !policy.is_exhausted(report.restarts) {
             return None;
         }
         let because = report.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();

@@ -10,7 +10,8 @@ use crate::state::{MissingSecret, VolumeSpecError};
 pub enum SpecRejection {
     /// The spec belongs to another cluster: most likely it is the wrong file.
     #[error(
-        "the spec is for cluster {declared}, but this is cluster {cluster}; check the file (a cluster cannot be renamed)"
+        "the spec is for cluster {declared}, but this is cluster {cluster}; select the other with --context, or write \
+         cluster(\"{cluster}\") in the file"
     )]
     OtherCluster {
         /// The name of this cluster.
