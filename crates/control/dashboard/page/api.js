@@ -74,12 +74,15 @@ function merge(map, changes) {
 /** The stream's idle timeout, in milliseconds. The server sends a keepalive every ten seconds. */
 const IDLE_TIMEOUT = 25_000;
 
+/** False if the stream can rest. Over HTTP/1.1, as with `icefield dashboard`, all tabs of a browser share six connections. */
+const isLookedAt = () => !document.hidden && !document.querySelector("dialog.terminal");
+
 /** Reads one stream to its end. `EventSource` cannot send a token. */
 async function readStream(signal, onUpdate) {
   const idle = new AbortController();
   let lastUpdate = Date.now();
   // Timers stop while the computer is suspended, so compare wall-clock times.
-  const watchdog = setInterval(() => Date.now() - lastUpdate > IDLE_TIMEOUT && idle.abort(), 1000);
+  const watchdog = setInterval(() => (Date.now() - lastUpdate > IDLE_TIMEOUT || !isLookedAt()) && idle.abort(), 1000);
   try {
     const response = await request("live", { signal: AbortSignal.any([signal, idle.signal]) });
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -122,7 +125,8 @@ export async function follow(signal, onConnection) {
       onConnection(null);
       changed();
     }).catch(() => {});
-    if (!signal.aborted) onConnection(lastUpdate);
+    if (!signal.aborted && isLookedAt()) onConnection(lastUpdate);
+    while (!signal.aborted && !isLookedAt()) await pause(250, signal);
     await pause(Math.min(250 * 2 ** failures++, 5000) * (0.5 + Math.random()), signal);
   }
 }

@@ -83,7 +83,7 @@ function environmentCard(environment, onChange) {
 /** Returns a card with the output of the last pushes. It is empty if there are none, or the caller may not read the repository. */
 function builds(signal, name) {
   const section = h("div.stack");
-  const entry = ({ at, by, branch, commit, succeeded, text }) => h("details",
+  const entry = ({ at, by, branch, commit, succeeded, text }) => h("details", { ontoggle: ({ target }) => target.lastChild.scrollTo(0, target.lastChild.scrollHeight) },
     h("summary", pill(succeeded ? "succeeded" : "failed"), " ", h("code", format.commit(commit)), ` to ${branch}, `, h("time", format.time(at)), ` by ${by.replace(/^user /, "")}`),
     h("pre.log.scrolls", { tabindex: 0 }, text.replace(/\x1b\[[0-9;]*[a-zA-Z]/g, "")));
   let newest;

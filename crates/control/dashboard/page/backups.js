@@ -42,7 +42,7 @@ async function restore(owner) {
     h("p", `${name} will restart, and will not see what was written after this backup. Its current volumes are kept as orphans.`),
     warnings,
   ];
-  if (!(await confirmed("Restore", explanation))) return null;
+  if (!(await confirmed(["Restore", name], explanation))) return null;
   await call("backups/restore", { body: { owner, snapshot: choice.value } });
   return `Started a restore of ${name}.`;
 }

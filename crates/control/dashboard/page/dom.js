@@ -81,12 +81,13 @@ export function modal(selector, label, onClose, ...children) {
   return dialog;
 }
 
-/** Shows a confirmation dialog, which may have fields. Resolves to true if the user confirms. */
-export function confirmed(action, ...explanation) {
+/** Shows a confirmation dialog, which may have fields. `question` is a verb, or a verb and its object. Resolves to true if the user confirms. */
+export function confirmed(question, ...explanation) {
+  const [action, object] = [question].flat();
   return new Promise((resolve) => {
     const dialog = modal("dialog.card", action, (answer) => resolve(answer === "yes"),
       h("form.stack", { onsubmit: (event) => (event.preventDefault(), dialog.close("yes")) },
-        h("h2", `${action}?`), explanation,
+        h("h2", `${object ? `${action} ${object}` : action}?`), explanation,
         h("div.row", h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), h("button.primary", action))));
   });
 }

@@ -21,7 +21,7 @@ export function jobsPage(signal) {
 }
 
 async function act(job, action, label, explanation) {
-  if (!(await confirmed(label, h("p", explanation)))) return null;
+  if (!(await confirmed([label, action === "run" && job], h("p", explanation)))) return null;
   const { run } = await call(`${jobPath(job)}/${action}`, action === "run" ? { body: {} } : { method: "POST" });
   return `${action === "run" ? "Started" : "Cancelled"} run ${run} of ${job}.`;
 }

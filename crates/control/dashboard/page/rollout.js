@@ -24,8 +24,11 @@ const facts = (pairs) => h("dl.facts", pairs.map(([name, value]) => [h("dt", h("
 
 function differences(before, after) {
   const [old, now] = [flatten(before), flatten(after)];
-  const paths = [...new Set([...old.keys(), ...now.keys()])].filter((path) => old.get(path) !== now.get(path));
-  return facts(paths.slice(0, 12).map((path) => [path, `${short(old.get(path))} → ${short(now.get(path))}`]));
+  // An image's digest stands for its layers.
+  const paths = [...new Set([...old.keys(), ...now.keys()])].filter((path) => old.get(path) !== now.get(path) && !path.includes(".stored.systems."));
+  const brief = (text) => short(text?.replace(/(sha256:|\/icefield\/packages\/)(\w{10})\S*/g, "$2"));
+  const change = (path) => ([old, now].some((one) => one.get(path)?.includes("\n")) ? "changed" : `${brief(old.get(path))} → ${brief(now.get(path))}`);
+  return facts(paths.slice(0, 12).map((path) => [path.replace(/stored\.digest$/, "digest"), change(path)]));
 }
 
 function steps({ phase }, update) {

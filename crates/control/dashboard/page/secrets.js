@@ -13,15 +13,16 @@ async function set(known) {
   // Unlike a password field, it keeps the lines of a key.
   const value = h("textarea.masked", { required: true, autocomplete: "off", spellcheck: "false", autofocus: known != null });
   const explanation = h("p", "An earlier value is replaced, and the services that use it are rolled out.");
-  if (!(await confirmed("Set", field("Name", name), field("Namespace, if any", namespace), field("Value", value), explanation))) return null;
+  if (!(await confirmed(["Set", "a secret"], field("Name", name), field("Application or namespace, if any", namespace), field("Value", value), explanation))) return null;
   const base64 = btoa(Array.from(new TextEncoder().encode(value.value), (byte) => String.fromCharCode(byte)).join(""));
   const body = { name: name.value.trim(), namespace: namespace.value.trim() || null, value: base64 };
   const { changed, services = [] } = await call("secrets", { body });
-  return `${fullName(body)} is ${changed ? "set" : "unchanged"}${changed && services.length ? `; updating ${services.join(", ")}` : ""}.`;
+  const reach = body.namespace || services.length ? "" : " Only services without a namespace can use it, and no pushed application.";
+  return `${fullName(body)} is ${changed ? "set" : "unchanged"}${changed && services.length ? `; updating ${services.join(", ")}` : ""}.${reach}`;
 }
 
 async function remove(secret) {
-  if (!(await confirmed("Remove", h("p", `The value of ${fullName(secret)} will be lost.`)))) return null;
+  if (!(await confirmed(["Remove", fullName(secret)], h("p", `The value of ${fullName(secret)} will be lost.`)))) return null;
   await call(`secrets/${secret.name}${secret.namespace ? `?namespace=${secret.namespace}` : ""}`, { method: "DELETE" });
   return `Removed ${fullName(secret)}.`;
 }
@@ -38,7 +39,8 @@ export function secretsPage(signal) {
       !services.length && button("Remove", () => remove(secret), `Remove ${fullName(secret)}`))] : [],
   ];
   const reload = repeat(signal, 5000, async () => {
-    const { secrets } = await call("secrets", { signal });
+    // The cluster's own keys and certificates are not for editing.
+    const secrets = (await call("secrets", { signal })).secrets.filter(({ namespace, name }) => namespace || !name.startsWith("icefield-"));
     fill(list, secrets.length ? table("Secrets", ["Secret", "~Used by", "~Set", ...mayChange() ? ["Actions"] : []], secrets.map(row)) : h("p.soft", "No secrets."));
   }, (error) => fill(list, h("p.bad", error.message)));
   return [h("div.row.apart", h("h1", "Secrets"), mayChange() && button("Set a secret", () => set())), outcome, h("section.card", list)];

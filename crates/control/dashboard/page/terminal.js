@@ -5,6 +5,8 @@ import { fill, h, modal } from "./dom.js";
 
 /** The maximum number of characters in one request. */
 const CHUNK = 4096;
+/** The time that such a request may take, in milliseconds. */
+const SEND_TIMEOUT = 10_000;
 
 /** Loads xterm.js on first use, because it is several times the size of the rest. */
 function load() {
@@ -23,7 +25,10 @@ function sender(id, signal, onError) {
     while (keys.length || size) {
       const body = { keys: keys.splice(0, CHUNK).join(""), size };
       size = null;
-      await call(`terminals/${id}`, { body, signal }).catch((error) => (keys = [], onError(error)));
+      // Keys that were typed into a stuck terminal must not run minutes later.
+      const late = AbortSignal.timeout(SEND_TIMEOUT);
+      await call(`terminals/${id}`, { body, signal: AbortSignal.any([signal, late]) })
+        .catch((error) => (keys = [], onError(late.aborted ? new Error("Keys were dropped: no answer. Are other terminals open?") : error)));
     }
     isSending = false;
   };
