@@ -10,7 +10,8 @@ use crate::symlinks;
 
 /// The names excluded from every package: VCS metadata, Python and macOS clutter, and the config files, so that editing the config alone
 /// does not create a new revision.
-const DEFAULT_EXCLUDES: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
+const DEFAULT_EXCLUDES: [&str; 9] =
+    [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", ".*.swp", ".#*", "*.star"];
 
 /// Packs the directory `path` under `base`, skipping `exclude` patterns. Adds the packed paths to `watched`.
 pub(super) fn pack(

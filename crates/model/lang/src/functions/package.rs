@@ -10,7 +10,7 @@ pub(crate) static DIRECTORY: Function = Function {
     doc: FunctionDoc {
         name: "directory",
         summary: "Packages a local directory for exec(). Nodes get a read-only copy, and changing a file creates a new revision. Excludes \
-         `*.star`, `__pycache__`, `.DS_Store` and version control metadata such as `.git`.",
+         `*.star`, `__pycache__`, `.DS_Store`, swap files of editors, and version control metadata such as `.git`.",
         parameters: &[
             positional(
                 "path",
