@@ -74,20 +74,33 @@ web("local")
         environment.write(script, &PAGE.replace("v1", "v2"));
         wait_for("the new page", || get(url).as_deref() == Some("v2"));
     }
-    wait_for("the end of the restart", || {
-        printed(&environment, "restarting local").split_once("restarting local").unwrap().1.contains("rollout complete")
-    });
+    printed(&environment, "local is restarted");
     cluster.until("all is healthy", all_healthy);
     environment.ok(["dev", "kill-node", "a"]);
     wait_for("a page after the failover", || get(&urls[0]).is_some());
 
     environment.write(scripts[0], "import os\nos.environ['DATABASE_URL']\n");
     printed(&environment, "> KeyError: 'DATABASE_URL'");
+    assert_eq!(environment.run(["dev", "--stop"]).code, Some(0));
+    child.wait().unwrap();
+}
+
+#[test]
+fn each_failed_restart_of_a_saved_script_is_reported() {
+    let environment = TestEnvironment::without_waits();
+    environment.write("app/icefield.star", &format!(r#"{NODES}service("local", run = exec(["sh", "run.sh"]))"#));
+    environment.write("app/run.sh", "exec sleep 999");
+    let (mut child, _cluster) = start(&environment);
+    printed(&environment, "rollout complete");
     // A script that is not shipped keeps its revision, however often it is saved.
-    for variable in ["FIRST", "SECOND"] {
-        environment.write(scripts[1], &format!("import os\nos.environ['{variable}']\n"));
-        printed(&environment, &format!("> KeyError: '{variable}'"));
+    for (earlier, word) in ["first", "second"].into_iter().enumerate() {
+        environment.write("app/run.sh", &format!("echo {word} fault; exit 1"));
+        let failures = || printed(&environment, &format!("> {word} fault")).matches("✗ local: ").count();
+        wait_for("the end of the restart", || failures() > earlier);
     }
+    // The old replica goes on running, which must not pass for a restart.
+    let restarted = environment.run(["restart", "local"]);
+    assert_eq!(restarted.code, Some(3), "{restarted:#?}");
     assert_eq!(environment.run(["dev", "--stop"]).code, Some(0));
     child.wait().unwrap();
 }
@@ -164,7 +177,9 @@ job("report", run = exec(["echo", "all is well"]))
     let refused = environment.run(["secret", "set", "KEY=hunter2"]).stderr;
     assert!(refused.contains("`icefield secret set KEY`") && !refused.contains("hunter2"), "{refused}");
 
-    for (typed, expected) in [("logs w", "web"), ("node drain b", "b"), ("describe rep", "report")] {
+    for (typed, expected) in
+        [("logs w", "web"), ("restart w", "web"), ("node drain b", "b"), ("describe rep", "report")]
+    {
         let mut shell = environment.command();
         shell.env("ICEFIELD_COMPLETE", "fish").args(["--", "icefield"]).args(typed.split(' '));
         assert_eq!(crate::common::output(&mut shell).trim(), expected);

@@ -59,7 +59,7 @@ pub(crate) async fn follow(
     client: &Client,
     service: &ServiceName,
     arguments: WaitArgs,
-    state_of: impl Fn(&ServiceStatus) -> WaitState,
+    state_of: impl AsyncFn(&ServiceStatus) -> WaitState,
 ) -> Result<u8, CommandError> {
     if arguments.no_wait {
         output::line(&format!("requested; check progress with `icefield rollout status {service}`"))?;
@@ -78,7 +78,7 @@ async fn poll(
     client: &Client,
     service: &ServiceName,
     limit: Duration,
-    state_of: impl Fn(&ServiceStatus) -> WaitState,
+    state_of: impl AsyncFn(&ServiceStatus) -> WaitState,
 ) -> Result<u8, CommandError> {
     let start = Instant::now();
     let mut live = LiveText::new(Term::stdout());
@@ -97,7 +97,7 @@ async fn poll(
             return Err(CommandError::new(format!("{service} was removed from the spec in the meantime")));
         };
         let error = |message: &str, cause, code| CommandError::new(message).cause(cause).code(code);
-        match state_of(found) {
+        match state_of(found).await {
             WaitState::Done(what) => {
                 live.show("")?;
                 live.note(&format!("{} {what}, after {:.1} s", style("✓").green(), start.elapsed().as_secs_f64()))?;

@@ -1,26 +1,27 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use icefield_api::{ReplicaState, Status};
 use icefield_client::Client;
 use icefield_command::rollout::LogSource;
-use icefield_spec::{Revision, Timestamp};
+use icefield_spec::Revision;
 use tokio::sync::{mpsc, watch};
 
-/// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note for each rollout.
+/// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note.
 pub(super) async fn report_crashes(
     client: Client,
     mut statuses: watch::Receiver<Option<Status>>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut reported = BTreeMap::new();
     let mut before: Vec<Crash> = Vec::new();
     while statuses.changed().await.is_ok() {
         let now = statuses.borrow_and_update().as_ref().map(crashes).unwrap_or_default();
-        // When a restart begins, the replicas still show the crash that it is meant to fix.
-        for crash in now.iter().filter(|crash| !before.iter().any(|old| old.is_same(crash))) {
-            let Crash { source, revision, rollout, reason, .. } = crash;
-            if reported.insert(source.name.clone(), (*revision, *rollout)) != Some((*revision, *rollout)) {
+        let (known, new): (Vec<&Crash>, _) =
+            now.iter().partition(|crash| before.iter().any(|old| crash.continues(old)));
+        // The other replicas most likely have the same fault.
+        let mut reported: BTreeSet<_> = known.iter().map(|crash| &crash.source.name).collect();
+        for Crash { source, reason, .. } in new {
+            if reported.insert(&source.name) {
                 let mut lines = vec![format!("{}/{}: {reason}", source.name, source.index)];
                 lines.extend(source.tail(&client).await);
                 // Without a receiver, the cluster is stopping.
@@ -35,15 +36,17 @@ pub(super) async fn report_crashes(
 struct Crash {
     source: LogSource,
     revision: Revision,
-    /// The start of the service's last rollout.
-    rollout: Option<Timestamp>,
-    restarts: u32,
+    /// `None` for a job, all of whose runs count as one loop.
+    restarts: Option<u32>,
     reason: String,
 }
 
 impl Crash {
-    fn is_same(&self, other: &Self) -> bool {
-        (&self.source, self.revision, self.restarts) == (&other.source, other.revision, other.restarts)
+    /// True if this is `earlier`, or a later crash of the same loop. A restart with a changed script counts from zero again.
+    fn continues(&self, earlier: &Self) -> bool {
+        let replica = |crash: &Self| crash.restarts.map(|_| crash.source.index);
+        (&self.source.name, replica(self), self.revision) == (&earlier.source.name, replica(earlier), earlier.revision)
+            && self.restarts >= earlier.restarts
     }
 }
 
@@ -59,8 +62,7 @@ fn crashes(status: &Status) -> Vec<Crash> {
             Some(Crash {
                 source: LogSource { name: service.name.clone(), index: replica.index, node: replica.node.clone() },
                 revision: service.revision,
-                rollout: service.rollout.as_ref().map(|rollout| rollout.started),
-                restarts: replica.restarts,
+                restarts: Some(replica.restarts),
                 reason: replica.message.clone()?,
             })
         })
@@ -69,7 +71,7 @@ fn crashes(status: &Status) -> Vec<Crash> {
         let run = job.last.as_ref().filter(|run| run.outcome == Some(icefield_api::RunOutcome::Failed))?;
         let attempt = run.attempts.last()?;
         let source = LogSource { name: job.name.clone(), index: attempt.index, node: attempt.node.clone() };
-        Some(Crash { source, revision: run.revision, rollout: None, restarts: 0, reason: run.message.clone() })
+        Some(Crash { source, revision: run.revision, restarts: None, reason: run.message.clone() })
     });
     services.chain(jobs).collect()
 }

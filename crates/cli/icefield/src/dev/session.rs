@@ -1,10 +1,11 @@
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use console::Term;
-use icefield_api::{NodeState, RolloutAction, Status};
+use icefield_api::{NodeState, Status};
 use icefield_build::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope};
 use icefield_client::Client;
 use icefield_command::CommandError;
@@ -15,7 +16,7 @@ use icefield_dev_cluster::{
     WatchedFiles, apply, nodes_to_start, remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
 };
 use icefield_nix::{Event, Target};
-use icefield_spec::{Name, Revision, ServiceName};
+use icefield_spec::{Name, Revision};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -23,12 +24,11 @@ use tokio::task::JoinHandle;
 use super::alarms::{report_crashes, report_excess_memory};
 use super::local_drivers;
 use super::published::PublishedPorts;
-use super::scripts::Scripts;
+use super::scripts::{Scripts, restart};
 use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
 use crate::commands::dashboard;
 use crate::compose::build_secrets;
-use crate::connect::NO_WAIT;
 use crate::output::Terminal;
 use crate::render;
 use crate::render::LiveText;
@@ -235,8 +235,11 @@ impl Session<'_> {
             tokio::spawn(report_excess_memory(client.clone(), self.notes.clone())),
         ]
         .map(AbortOnDrop);
+        let mut restarts = BTreeMap::new();
+        let (outcomes, mut restarted) = mpsc::unbounded_channel::<String>();
         loop {
             tokio::select! {
+                Some(outcome) = restarted.recv() => self.live.note(&outcome)?,
                 Some(note) = self.noted.recv() => self.live.note(&format!("{} {note}", style("!").yellow()))?,
                 _ = statuses.changed() => {
                     let status: Option<Status> = statuses.borrow_and_update().clone();
@@ -266,28 +269,11 @@ impl Session<'_> {
                 statuses.mark_changed();
             }
             for service in self.scripts.changed() {
-                if let Some(restarted) = self.restart(client, &service).await? {
-                    latest = restarted;
-                }
+                self.live.note(&format!("{} restarting {service}, whose script has changed", style("…").yellow()))?;
+                let task = tokio::spawn(restart(client.clone(), service.clone(), outcomes.clone()));
+                restarts.insert(service, AbortOnDrop(task));
             }
         }
-    }
-
-    /// Restarts a service whose script has changed.
-    async fn restart(&mut self, client: &Client, service: &ServiceName) -> Result<Option<TrackedApply>, CommandError> {
-        let start = Instant::now();
-        let mut result = client.rollout(service, RolloutAction::Restart).await;
-        // The script was broken when its rollout began.
-        if result.is_err() {
-            result = client.rollout(service, RolloutAction::Retry).await.or(result);
-        }
-        if let Err(error) = result {
-            self.live.note(&format!("{} cannot restart {service}: {error}", style("!").yellow()))?;
-            return Ok(None);
-        }
-        self.live.note(&format!("{} restarting {service}, whose script has changed", style("…").yellow()))?;
-        let status = client.status(None, NO_WAIT).await.ok();
-        Ok(status.and_then(|status| Some(TrackedApply::new(status.revision?, start).since(status.index))))
     }
 
     /// Starts agents for the nodes of a spec that someone has applied manually.

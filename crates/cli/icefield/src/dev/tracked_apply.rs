@@ -19,8 +19,6 @@ pub(super) struct TrackedApply {
     start: Instant,
     /// True if a status with this revision was seen. A status from before that is older than the apply.
     is_applied: bool,
-    /// The index of the first status that counts.
-    first_index: u64,
     /// The last progress printed.
     printed: Option<Progress>,
 }
@@ -28,13 +26,7 @@ pub(super) struct TrackedApply {
 impl TrackedApply {
     /// Tracks the apply of `revision`, which began at `start`.
     pub(super) fn new(revision: Revision, start: Instant) -> Self {
-        Self { revision, start, is_applied: false, first_index: 0, printed: None }
-    }
-
-    /// Ignores statuses before `first_index`. A restart keeps the revision, so an earlier status would pass for its end.
-    pub(super) const fn since(mut self, first_index: u64) -> Self {
-        self.first_index = first_index;
-        self
+        Self { revision, start, is_applied: false, printed: None }
     }
 
     /// Returns true if a progress notice is due.
@@ -45,7 +37,6 @@ impl TrackedApply {
     /// Returns the apply's outcome or a progress notice; `None` if nothing changed.
     pub(super) fn updates(&mut self, status: &Status) -> Option<String> {
         match status.revision {
-            _ if status.index < self.first_index => return None,
             Some(revision) if revision == self.revision => self.is_applied = true,
             // Someone has applied another file manually, or has set a secret.
             Some(revision) if self.is_applied => {

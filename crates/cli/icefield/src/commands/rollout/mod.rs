@@ -147,7 +147,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                     Ok(response) => match followed {
                         Some(arguments) => {
                             let state_of = if action == RolloutAction::Retry { retry_state } else { undo_state };
-                            return follow(&client, service, arguments, state_of).await;
+                            return follow(&client, service, arguments, async |status| state_of(status)).await;
                         }
                         None => response.rollout,
                     },

@@ -1,10 +1,11 @@
 use std::str::FromStr;
 
 use clap::Args;
-use icefield_api::{ReplicaState, RolloutAction, RolloutState, ServiceStatus};
+use icefield_api::{EventKind, ReplicaState, RolloutAction, RolloutState, ServiceStatus};
+use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName, Timestamp};
 
 use crate::args::ClusterArgs;
 use crate::commands::naming::{full_name, split};
@@ -63,21 +64,47 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let service = &full_name(&client, service).await?;
-        if let Err(error) = client.rollout(service, action).await {
-            if is_job(&client, service).await {
+        let since = match client.rollout(service, action).await {
+            Ok(started) => started.rollout.since,
+            Err(_) if is_job(&client, service).await => {
                 return Err(CommandError::new(format!("{service} is a job and cannot be restarted"))
                     .hint(format!("`icefield job run {service}` runs it again")));
             }
-            return Err(with_hint(&client, service, error).await);
-        }
+            Err(error) => return Err(with_hint(&client, service, error).await),
+        };
         match &arguments.of {
-            RestartTarget::Service(_) => follow(&client, service, arguments.follow, service_state).await,
+            RestartTarget::Service(_) => {
+                let state_of = async |status: &ServiceStatus| match service_state(status) {
+                    WaitState::Done(done) => match restart_failure(&client, service, since).await {
+                        Ok(None) => WaitState::Done(done),
+                        Ok(Some(reason)) => WaitState::Failed(format!("{service}: {reason}")),
+                        Err(error) => WaitState::Waiting(format!("{service}: cannot read the events: {error}")),
+                    },
+                    other => other,
+                };
+                follow(&client, service, arguments.follow, state_of).await
+            }
             RestartTarget::Replica(replica) => {
                 let replica = ReplicaId::new(service.clone(), replica.index);
-                follow(&client, service, arguments.follow, |service| replica_state(service, &replica)).await
+                follow(&client, service, arguments.follow, async |service| replica_state(service, &replica)).await
             }
         }
     })
+}
+
+/// Returns the reason if a rollout or restart of `service` has failed since that time. The status may not show it: when only a surge
+/// replica has failed, the service is healthy and its rollout is done again at once.
+pub(crate) async fn restart_failure(
+    client: &Client,
+    service: &ServiceName,
+    since: Timestamp,
+) -> Result<Option<String>, ClientError> {
+    let subject = format!("service {service}");
+    let mut events = client.events(None, connect::NO_WAIT).await?.events.into_iter();
+    let failed = events.rfind(|event| {
+        event.failed && event.kind == EventKind::Rollout && event.subject == subject && event.at >= since
+    });
+    Ok(failed.map(|event| event.message))
 }
 
 /// Returns the progress of the restart of a whole service.

@@ -61,7 +61,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
                 format!("{service} is reset to the {} in its file", render::count(response.replicas.into(), "replica"))
             }
         })?;
-        follow(&client, service, arguments.follow, |service| scale_state(service, *allow_unplaced)).await
+        follow(&client, service, arguments.follow, async |service| scale_state(service, *allow_unplaced)).await
     })
 }
 
