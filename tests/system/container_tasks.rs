@@ -90,6 +90,7 @@ def one(name, **tasks):
 one("broken", init_steps = [task("migrate", sh("echo no such table; exit 3"))])
 one("stuck", init_steps = [task("wait", sh("echo waiting; " + IDLE))])
 one("flapping", sidecars = [task("proxy", sh("echo bad config; exit 1"))])
+service("wrapped", run = container(archive("main.tar"), ["nope"], init = True), restart = restart(backoff = "1h", max_backoff = "1h"))
 one("missing", sidecars = [task("good", sh(IDLE)), task("typo", container(archive("main.tar"), ["nope"]))])
 "#;
 
@@ -106,6 +107,7 @@ fn a_failing_task_is_named_and_a_job_ends_with_its_main_container() {
     node.apply(&[]);
     node.says("broken", "init step migrate failed: exited with status 3: no such table");
     node.says("flapping", "sidecar proxy keeps failing: exited with status 1: bad config");
+    node.says("wrapped", "cannot run \"nope\" in the container: No such file");
     node.says("missing", "sidecar typo: cannot start the container");
     wait_for("the step", || node.cluster.environment.run(["logs", "stuck/0"]).stdout.contains("[wait] waiting"));
     node.until("stuck", "starting", |replica| replica["state"] == "starting");

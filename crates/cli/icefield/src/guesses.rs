@@ -94,6 +94,7 @@ pub(crate) fn interpret(program: &Command, arguments: Vec<OsString>) -> Result<V
     if let Some(hint) = hint(&command) {
         return Err(hint);
     }
+    translate_operands(&mut command);
     translate_options(program, &mut command)?;
     Ok(words.into_iter().chain(command).map(OsString::from).collect())
 }
@@ -175,13 +176,70 @@ fn hint(command: &[String]) -> Option<String> {
         "launch" | "new" => "`icefield init` writes icefield.star for the project in this directory".into(),
         "attach" => format!("follow its output with `icefield logs -f {name}`, or open a shell with `icefield exec {name}`"),
         "open" | "url" => format!("`icefield describe {name}` shows its URLs"),
+        "context" if ["add", "create"].contains(&name) => "use `icefield login URL --context NAME`".into(),
+        "context" if ["delete", "remove", "rm"].contains(&name) => {
+            format!("use `icefield --context {} logout`", words.next().unwrap_or("NAME"))
+        }
+        "context" if name == "rename" => {
+            let [old, new] = ["OLD", "NEW"].map(|placeholder| words.next().unwrap_or(placeholder));
+            format!("run `icefield login URL --context {new}` with an empty token, and then `icefield --context {old} logout`")
+        }
+        "run" if noun.is_none() && has_image_option(command) => {
+            "`icefield run SERVICE COMMAND` uses the image of a service; declare a job() for any other".into()
+        }
         "restore" if noun.is_none() => "use `icefield backup restore`".into(),
         "fmt" | "format" => "the file is Starlark: format it with `buildifier icefield.star`, or `ruff format icefield.star`".into(),
         "get" if noun.is_none() => format!("`icefield status` lists what runs, and `icefield describe {name}` shows one"),
         _ => return None,
     };
-    let typed = noun.map_or_else(|| verb.to_owned(), |noun| format!("{noun} {verb}"));
+    let typed = match (noun, verb) {
+        (Some(noun), _) => format!("{noun} {verb}"),
+        (_, "context") => format!("context {name}"),
+        (_, "run") => "run --image".into(),
+        _ => verb.to_owned(),
+    };
     Some(format!("there is no command `{typed}`\nhint: {hint}\n"))
+}
+
+/// Returns true for `run --image IMAGE` and `run NAME --image=IMAGE`.
+fn has_image_option(command: &[String]) -> bool {
+    let mut operands = 0;
+    let mut own = command.iter().take_while(|word| {
+        operands += usize::from(!word.starts_with('-'));
+        operands <= 2 && *word != "--"
+    });
+    own.any(|word| word.starts_with("--image"))
+}
+
+/// Adds the aliases of one word to `program`, so that a shell can complete them and their arguments.
+pub(crate) fn with_aliases(program: Command) -> Command {
+    let copy = |(guess, meant): &(&'static str, &str)| {
+        let real = meant.split(' ').try_fold(&program, |command, word| command.find_subcommand(word))?;
+        Some(real.clone().name(*guess).alias(None))
+    };
+    let copies: Vec<Command> = ALIASES.iter().filter(|(guess, _)| !guess.contains(' ')).filter_map(copy).collect();
+    program.subcommands(copies)
+}
+
+/// Rewrites `run --rm -it web` and `scale 5 web`.
+fn translate_operands(command: &mut Vec<String>) {
+    let is_number = |word: &str| word.parse::<u32>().is_ok();
+    if starts_with(command, "run") {
+        // It always removes its container, and has a terminal if the user has one.
+        let count = command[1..].iter().take_while(|word| word.starts_with('-') && *word != "--").count();
+        let options: Vec<String> = command.drain(1..1 + count).collect();
+        command.splice(
+            1..1,
+            options.into_iter().filter(|word| !["--rm", "-i", "-it", "-t", "-ti"].contains(&word.as_str())),
+        );
+    } else if starts_with(command, "service scale")
+        && let [_, _, first, second, ..] = &command[..]
+        && is_number(first)
+        && !is_number(second)
+        && !second.starts_with('-')
+    {
+        command.swap(2, 3);
+    }
 }
 
 /// Rewrites `-o json`, `-f icefield.star`, `--dry-run`, `web=5` and `--replicas 5`.
@@ -265,6 +323,8 @@ mod tests {
             ("--context prod scale web 5", "--context prod service scale web 5"),
             ("scale web=5", "service scale web 5"),
             ("scale --replicas=5 web", "service scale web 5"),
+            ("scale 5 web", "service scale web 5"),
+            ("run --rm -it web ls -t", "run web ls -t"),
             ("rollout restart web", "service restart web"),
             ("get services -o json", "service list --json"),
             ("get pods", "status"),
@@ -288,6 +348,8 @@ mod tests {
         for typed in [
             "apply -f compose.yaml -D replicas=3",
             "exec web ps -o json",
+            "run web convert --image x",
+            "context use delete",
             "events -n 5",
             "machine stop m1",
             "node show n1",

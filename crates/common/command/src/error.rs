@@ -126,6 +126,11 @@ impl From<ClientError> for CommandError {
             ClientError::Unreachable { source, .. } if icefield_pki::explain(source).is_some() => {
                 Self::new(error.to_string()).cause(icefield_pki::explain(source).unwrap_or_default())
             }
+            ClientError::Unreachable { source, servers } if servers.iter().any(|url| url.starts_with("https://")) => {
+                Self::caused_by(error.to_string(), source)
+                    .hint("check the network, and `systemctl status icefield-server` on those machines")
+                    .hint("`icefield context list` shows your other clusters")
+            }
             ClientError::Unreachable { source, .. } => Self::caused_by(error.to_string(), source)
                 .hint("is the cluster running? Start one with `icefield dev`, or select another with --server"),
             ClientError::Serialize(_) => Self::new(error.to_string()),

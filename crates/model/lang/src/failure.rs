@@ -64,6 +64,8 @@ fn syntax(text: &str) -> Diagnostic {
         ["')'", "']'", "'}'"].iter().any(|bracket| text.ends_with(&format!("expected symbol {bracket}")));
     let help = if text.contains("reserved keyword") {
         Some("Starlark is a subset of Python: it has def, if and for, but no import, class, while or try")
+    } else if text.contains("unexpected symbol '='") && text.contains("expected symbol ':'") {
+        Some("is a } missing before this? A dict has \"key\": value, and a comparison has ==")
     } else if text.contains("expected symbol ':'") {
         Some("a line that starts with def, for, if or else ends with \":\"")
     } else if text.contains("new line") {

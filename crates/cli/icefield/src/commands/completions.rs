@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &CompletionsArgs) -> Result<u8, CommandError> {
 
 /// Prints the completions and exits, if the script has started this process.
 pub(crate) fn answer_shell() {
-    CompleteEnv::with_factory(|| with_names(Cli::command())).var(VARIABLE).complete();
+    CompleteEnv::with_factory(|| with_names(crate::guesses::with_aliases(Cli::command()))).var(VARIABLE).complete();
 }
 
 /// Makes the arguments of a command and its subcommands complete to what their placeholders stand for.

@@ -106,6 +106,11 @@ pub fn unknown_service<'a>(name: &str, known: impl Iterator<Item = &'a str> + Cl
     if known.clone().next().is_none() {
         return error.hint("the cluster has no services; deploy some with `icefield apply FILE`");
     }
+    let is_inside = |known: &&str| known.split_once('/').is_some_and(|(namespace, _)| namespace == name);
+    let inside: Vec<&str> = known.clone().filter(is_inside).collect();
+    if !inside.is_empty() {
+        return error.hint(format!("{name} is an application; name one of its services: {}", inside.join(", ")));
+    }
     match icefield_spec::nearest(name, known.clone()) {
         Some(near) => error.hint(format!("did you mean {near}?")),
         None => error.hint(format!("available services: {}", known.collect::<Vec<_>>().join(", "))),

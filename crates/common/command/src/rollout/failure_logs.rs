@@ -42,9 +42,10 @@ impl LogSource {
         replicas.chain(jobs)
     }
 
-    /// Returns the last lines, each after `NAME/INDEX> `. They only add to a report, so a log that cannot be read in time has none.
+    /// Returns the last lines, each after `NAME/INDEX> `, and the error at the head of a stack trace that is too long for them. They only
+    /// add to a report, so a log that cannot be read in time has none.
     pub async fn tail(&self, client: &Client) -> Vec<String> {
-        const LINES: u32 = 15;
+        const LINES: u32 = 100;
         const TIMEOUT: Duration = Duration::from_secs(5);
         let Self { name, index, node } = self;
         let request = LogRequest { tail: Some(LINES), node: node.clone(), ..LogRequest::default() };
@@ -53,11 +54,38 @@ impl LogSource {
             let mut log = client.logs(name, *index, &request).await.ok()?;
             while let Some(piece) = log.next().await.ok()? {
                 let texts = piece.lines.iter().map(|line| String::from_utf8_lossy(&line.text));
-                lines.extend(texts.map(|text| format!("{name}/{index}> {text}")));
+                lines.extend(texts.map(String::from));
             }
             Some(())
         };
         let _ = tokio::time::timeout(TIMEOUT, read).await;
-        lines
+        excerpt(&lines).into_iter().map(|text| format!("{name}/{index}> {text}")).collect()
+    }
+}
+
+/// Returns the last of `lines`, after the last error message if none of them is one. Node.js, Java, Go and Rust print it first.
+fn excerpt(lines: &[String]) -> Vec<&str> {
+    const SHOWN: usize = 15;
+    let is_error = |line: &&String| {
+        let head = line.split(':').next().filter(|head| !head.starts_with(char::is_whitespace)).unwrap_or_default();
+        ["Error", "Exception", "panic"].iter().any(|word| head.contains(word))
+    };
+    let (before, last) = lines.split_at(lines.len().saturating_sub(SHOWN));
+    let error = before.iter().rfind(is_error).filter(|_| !last.iter().any(|line| is_error(&line)));
+    error.into_iter().flat_map(|error| [error.as_str(), "…"]).chain(last.iter().map(String::as_str)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excerpt_has_the_error_wherever_the_language_prints_it() {
+        let lines = |text: String| text.lines().map(str::to_owned).collect::<Vec<_>>();
+        let frames = "    at Module.makeError (node:internal/modules:1:1)\n".repeat(30);
+        let node = lines(format!("started\nError: Cannot find module 'x'\n{frames}npm error code 1"));
+        assert_eq!(excerpt(&node)[..2], ["Error: Cannot find module 'x'", "…"]);
+        let python = lines(format!("OSError: handled\n{frames}KeyError: 'URL'"));
+        assert_eq!(excerpt(&python), python[python.len() - 15..]);
     }
 }

@@ -67,7 +67,12 @@ async fn send(clients: &ExternalClients, request: Request<BodyWrapper<Bytes>>) -
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(ExternalError::other)?.to_bytes();
     let request = clients.request(head.method, &head.uri.to_string()).await?;
-    let response = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
+    let sent = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await;
+    // Without the host, a failed lookup would seem to be about the name in the certificate.
+    let host = head.uri.host().unwrap_or_default();
+    let response = sent.map_err(|error| {
+        ExternalError::Other(format!("cannot reach the CA at {host}: {}", ExternalError::from(error)))
+    })?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
     parts.status = response.status();
     parts.headers = response.headers().clone();

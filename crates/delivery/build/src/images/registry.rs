@@ -63,6 +63,7 @@ pub(super) fn pull(
             failed(&error).cause(format!("the registry no longer has the image that runs; {UPDATE}"))
         }
         Some(RegistryError::NotFound) => failed(&error)
+            .hint("check the image's name and tag")
             .hint("for a file, write archive(\"FILE\"); for an image of your own Podman, \"localhost/NAME\""),
         _ => failed(&error),
     })

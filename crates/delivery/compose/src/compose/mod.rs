@@ -168,6 +168,9 @@ pub enum ComposeError {
     /// References form a cycle, or are nested too deeply.
     #[error("{0} has a cycle, or is nested too deeply")]
     Cycle(&'static str),
+    /// The file with this path is not a Compose file.
+    #[error("{0} is a Kubernetes manifest; convert it with `icefield import {0} --out icefield.star`")]
+    Kubernetes(String),
     /// The project has nothing to run.
     #[error("no services found; if all of them have profiles, select one with --profile")]
     NoServices,

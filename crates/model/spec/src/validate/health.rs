@@ -15,8 +15,9 @@ impl Check<'_> {
         if let Some(port) = health.probe.port()
             && !unit.ports.contains_key(port)
         {
+            let only = unit.ports.keys().next().filter(|_| unit.ports.len() == 1);
             let help = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-            self.unknown_port(at, port).help = help;
+            self.unknown_port(at, port).help = help.or_else(|| Some(format!("did you mean {:?}?", only?.as_str())));
         }
         if let Some(port) = unit.udp_ports().find(|port| health.probe.port() == Some(port)) {
             self.report(at, format!("port {:?} is UDP, but the health check needs TCP", port.as_str()));

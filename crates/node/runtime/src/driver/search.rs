@@ -39,7 +39,7 @@ pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ExecutableNotFound {
-    #[error("{name}: {} is not executable", file.display())]
+    #[error("{name}: {} is not executable; use `chmod +x`", file.display())]
     NotExecutable { name: String, file: PathBuf },
     #[error("{name}: no such file: {}", file.display())]
     NoFile { name: String, file: PathBuf },

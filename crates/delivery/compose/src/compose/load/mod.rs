@@ -217,6 +217,9 @@ impl Loader<'_> {
             if matches!(document.tree, Yaml::Text(_) | Yaml::List(_)) {
                 return Err(malformed("the top level must be a mapping".to_owned()));
             }
+            if document.tree.get("apiVersion").is_some() && document.tree.get("kind").is_some() {
+                return Err(ComposeError::Kubernetes(path.to_owned()));
+            }
             self.interpolator.budget.charge_tree(&document.tree)?;
         }
         Ok(documents)

@@ -253,7 +253,14 @@ impl<'a> Pod<'a> {
         let Some(exited) = self.running.remove(&container.name) else { return Ok(None) };
         let out_of_memory = exited.out_of_memory || count_oom_kills(self.spec) > exited.oom_kills_before;
         let has_systemd = self.settings.systemd_user.is_some();
+        let last_line = exited.streams.finish(self.monitor);
         let outcome = match status.exit_status() {
+            // With `init`, Podman's start succeeds, and this message does not name the program.
+            Some(1) if let Some((_, cause)) = last_line.split_once("): failed to exec pid1: ") => {
+                let program = container.options.iter().find_map(|option| option.strip_prefix("--entrypoint="));
+                let program = program.unwrap_or_default().trim_matches(['[', ']']);
+                Outcome::NotStarted { message: format!("cannot run {program} in the container: {}", cause.trim_end()) }
+            }
             // The kernel reports a reboot or a halt of a PID namespace as SIGHUP or SIGINT.
             Some(129 | 130) if has_systemd => Outcome::Exited { code: 0, left: None },
             // systemd outlives the unit that the kernel has killed.
@@ -264,7 +271,7 @@ impl<'a> Pod<'a> {
             Some(code) => Outcome::Exited { code, left: None },
             None => return Err(io::Error::other("Podman's conmon was killed, and the container with it")),
         };
-        Ok(Some(ContainerExit { outcome, last_line: exited.streams.finish(self.monitor) }))
+        Ok(Some(ContainerExit { outcome, last_line }))
     }
 
     /// Sends a container its stop signal.
