@@ -42,8 +42,11 @@ impl Cli {
         let mut command_line = command_line.into_iter();
         let name = command_line.next();
         let typed: Vec<OsString> = command_line.collect();
-        // Before the parser, whose errors have hints too.
-        ClusterArgs::typed_in(&typed).target_option().into_iter().for_each(output::repeat_in_hints);
+        // Before the parser, whose errors have hints too. Those of an agent or a git endpoint are for users with their own logins.
+        let is_daemon = matches!(typed.first().and_then(|word| word.to_str()), Some("agent" | "git"));
+        let mut target = ClusterArgs::typed_in(&typed);
+        target.server.retain(|_| !is_daemon);
+        target.target_option().into_iter().for_each(output::repeat_in_hints);
         let arguments = guesses::interpret(&program, typed)
             .map_err(|text| clap::Error::raw(ErrorKind::InvalidSubcommand, output::with_target(&text)))?;
         if !arguments.iter().any(|word| word == "--help" || word == "help") {
