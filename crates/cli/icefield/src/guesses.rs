@@ -226,12 +226,14 @@ fn translate_operands(command: &mut Vec<String>) {
     let is_number = |word: &str| word.parse::<u32>().is_ok();
     if starts_with(command, "run") {
         // It always removes its container, and has a terminal if the user has one.
-        let count = command[1..].iter().take_while(|word| word.starts_with('-') && *word != "--").count();
-        let options: Vec<String> = command.drain(1..1 + count).collect();
-        command.splice(
-            1..1,
-            options.into_iter().filter(|word| !["--rm", "-i", "-it", "-t", "-ti"].contains(&word.as_str())),
-        );
+        let mut at = 1;
+        while let Some(option) = command.get(at).filter(|word| word.starts_with('-') && *word != "--") {
+            match option.as_str() {
+                "--rm" | "-i" | "-it" | "-t" | "-ti" => drop(command.remove(at)),
+                "-e" | "--env" | "--entrypoint" | "--context" | "--server" => at += 2,
+                _ => at += 1,
+            }
+        }
     } else if starts_with(command, "service scale")
         && let [_, _, first, second, ..] = &command[..]
         && is_number(first)
@@ -325,6 +327,7 @@ mod tests {
             ("scale --replicas=5 web", "service scale web 5"),
             ("scale 5 web", "service scale web 5"),
             ("run --rm -it web ls -t", "run web ls -t"),
+            ("run -e A=1 -it web sh", "run -e A=1 web sh"),
             ("rollout restart web", "service restart web"),
             ("get services -o json", "service list --json"),
             ("get pods", "status"),

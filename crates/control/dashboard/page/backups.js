@@ -18,9 +18,10 @@ async function listSnapshots(owner) {
   await call("backups/request", { body: { owner, kind: "list" } });
   for (let tries = LIST_SECONDS * 2; ; tries--) {
     const { volumes, repositories = [] } = await call("backups/show", { body: { owner } });
-    const isFresh = !volumes.some(({ tasks = [] }) => tasks.some(({ kind }) => kind === "list"));
+    const hasEnded = !volumes.some(({ tasks = [] }) => tasks.some(({ kind }) => kind === "list"));
+    const isFresh = hasEnded && !volumes.some(({ outcomes }) => outcomes?.list?.failure);
     const snapshots = repositories.flatMap(({ key, snapshots }) => snapshots.map((snapshot) => ({ ...snapshot, key })));
-    if (isFresh || !tries) return [snapshots.sort((one, other) => other.time - one.time), isFresh];
+    if (hasEnded || !tries) return [snapshots.sort((one, other) => other.time - one.time), isFresh];
     await new Promise((resolve) => setTimeout(resolve, 500));
   }
 }
@@ -38,7 +39,7 @@ async function restore(owner) {
   await preview();
   const explanation = [
     field("Backup", choice),
-    !isFresh && h("p.warn", "The target has not answered. It may have other backups than these."),
+    !isFresh && h("p.warn", "The target could not be read. It may have other backups than these."),
     h("p", `${name} will restart, and will not see what was written after this backup. Its current volumes are kept as orphans.`),
     warnings,
   ];

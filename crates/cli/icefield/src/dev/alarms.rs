@@ -4,7 +4,7 @@ use std::time::Duration;
 use icefield_api::{ReplicaState, Status};
 use icefield_client::Client;
 use icefield_command::rollout::LogSource;
-use icefield_spec::Revision;
+use icefield_spec::{ReplicaIndex, Revision, ServiceName};
 use tokio::sync::{mpsc, watch};
 
 /// Sends a note with the last log lines when a service crashes, or a job fails. A crash loop gets one note.
@@ -13,11 +13,12 @@ pub(super) async fn report_crashes(
     mut statuses: watch::Receiver<Option<Status>>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut before: Vec<Crash> = Vec::new();
+    let mut before = BTreeMap::new();
     while statuses.changed().await.is_ok() {
         let now = statuses.borrow_and_update().as_ref().map(crashes).unwrap_or_default();
-        let (known, new): (Vec<&Crash>, _) =
-            now.iter().partition(|crash| before.iter().any(|old| crash.continues(old)));
+        // A restart with a changed script counts from zero again, and so begins a new loop.
+        let continues = |crash: &&Crash| before.get(&crash.of_loop()).is_some_and(|earlier| crash.restarts >= *earlier);
+        let (known, new): (Vec<&Crash>, _) = now.iter().partition(continues);
         // The other replicas most likely have the same fault.
         let mut reported: BTreeSet<_> = known.iter().map(|crash| &crash.source.name).collect();
         for Crash { source, reason, .. } in new {
@@ -28,7 +29,7 @@ pub(super) async fn report_crashes(
                 let _ = notes.send(lines.join("\n"));
             }
         }
-        before = now;
+        before = now.iter().map(|crash| (crash.of_loop(), crash.restarts)).collect();
     }
 }
 
@@ -42,11 +43,9 @@ struct Crash {
 }
 
 impl Crash {
-    /// True if this is `earlier`, or a later crash of the same loop. A restart with a changed script counts from zero again.
-    fn continues(&self, earlier: &Self) -> bool {
-        let replica = |crash: &Self| crash.restarts.map(|_| crash.source.index);
-        (&self.source.name, replica(self), self.revision) == (&earlier.source.name, replica(earlier), earlier.revision)
-            && self.restarts >= earlier.restarts
+    /// Returns what the crashes of one loop have in common.
+    fn of_loop(&self) -> (ServiceName, Option<ReplicaIndex>, Revision) {
+        (self.source.name.clone(), self.restarts.map(|_| self.source.index), self.revision)
     }
 }
 

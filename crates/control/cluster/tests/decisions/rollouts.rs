@@ -112,6 +112,22 @@ fn a_crash_loop_gets_its_whole_deadline_while_a_service_that_it_uses_starts() {
 }
 
 #[test]
+fn a_crash_loop_does_not_wait_for_a_namesake_of_the_service_that_it_uses() {
+    let mut before = web(3, "v1", 1);
+    let db = before.services["web"].clone();
+    before.services.insert("db".parse().unwrap(), db.clone());
+    let mut next = web(3, "v2-patient", 1);
+    next.services.extend([("db".parse().unwrap(), db.clone()), ("bank/db".parse().unwrap(), db)]);
+    let service = next.services.get_mut("web").unwrap();
+    service.update.deadline = icefield_spec::Millis::new(11_000);
+    service.unit.uses = vec!["db".parse().unwrap()];
+    let mut world = World::settled(&before);
+    world.run(5_000);
+    world.apply(&next);
+    world.until(25_000, |world| world.rollout() == RolloutState::RolledBack);
+}
+
+#[test]
 fn a_version_has_failed_when_it_is_not_restarted_any_more() {
     let mut next = web(3, "v2-crash", 4);
     next.services.get_mut("web").unwrap().unit.restart.attempts = Some(1);

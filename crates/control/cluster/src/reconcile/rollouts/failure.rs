@@ -112,7 +112,9 @@ impl RolloutView<'_> {
     }
 
     fn uses(&self, name: &ServiceName) -> bool {
-        self.service.unit.peers().iter().any(|peer| peer.literal().name() == name.name())
+        let Some(spec) = &self.state.spec else { return false };
+        let mut candidates = self.service.unit.peers().into_iter().filter(|peer| peer.literal().name() == name.name());
+        candidates.any(|peer| spec.find_service(&peer, self.name.namespace()) == Ok(name))
     }
 
     /// Returns a service that this one uses, and whose rollout has overlapped this one. It may have come up only recently, or not yet
