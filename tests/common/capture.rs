@@ -53,24 +53,31 @@ pub(crate) fn back_up(node: &Node, owner: &str) -> String {
 
 /// Backs up and restores a `counter`, checks the restored files, and returns the method of the backup.
 pub(crate) fn check_consistency(node: &Node) -> String {
-    let read = |file: &str| -> Vec<u64> {
-        node.shell("db", &format!("cat {file} || :")).lines().map(|line| line.parse().unwrap()).collect()
-    };
-    let last = || read("$VOLUME_WAL/20").first().copied().unwrap_or_default();
+    let last = || numbers(node, "$VOLUME_WAL/20").first().copied().unwrap_or_default();
     wait_for("the counter runs", || last() > 1_000_000_002);
     node.shell("db", "rm $VOLUME_DATA/found; sync");
     let acknowledged = last() - 1;
     let method = back_up(node, "db/0");
     let after = last();
     wait_for("the counter is thawed", || last() > after);
-    assert!(read("$VOLUME_DATA/found").is_empty(), "the backup has restarted the replica");
+    assert!(numbers(node, "$VOLUME_DATA/found").is_empty(), "the backup has restarted the replica");
 
     node.ok(&["backup", "restore", "db/0", "--yes"]);
-    wait_for("the restored files are read", || !read("$VOLUME_DATA/found").is_empty());
-    let found = read("$VOLUME_DATA/found");
+    assert_consistent(node, acknowledged);
+    wait_for("the copies are deleted", || node.output_of(r#"ls -A "$DATA/volumes/.incomplete" 2>&1"#).is_empty());
+    method
+}
+
+/// Returns the numbers in a file of a `counter`.
+pub(crate) fn numbers(node: &Node, file: &str) -> Vec<u64> {
+    node.shell("db", &format!("cat {file} || :")).lines().map(|line| line.parse().unwrap()).collect()
+}
+
+/// Waits for a `counter` to start on a copy, and asserts that this shows one instant, after it wrote `acknowledged`.
+pub(crate) fn assert_consistent(node: &Node, acknowledged: u64) {
+    wait_for("the copied files are read", || !numbers(node, "$VOLUME_DATA/found").is_empty());
+    let found = numbers(node, "$VOLUME_DATA/found");
     assert_eq!(found.len(), 40);
     assert!(found.iter().rev().is_sorted() && found[0] - found[39] <= 1, "inconsistent: {found:?}");
     assert!(found[39] >= acknowledged, "{found:?} is older than {acknowledged}");
-    wait_for("the copies are deleted", || node.output_of(r#"ls -A "$DATA/volumes/.incomplete" 2>&1"#).is_empty());
-    method
 }

@@ -53,6 +53,7 @@ type RemoteShell = Box<dyn Fn(&str) -> String + Sync>;
 pub(crate) struct Node {
     pub(crate) cluster: LocalCluster,
     pub(crate) name: String,
+    pub(crate) lease: &'static str,
     address: String,
     options: Vec<String>,
     /// A script that runs before the agent, in a mount namespace of its own. It may change the agent's command line.
@@ -83,6 +84,7 @@ impl Node {
         let mut node = Self {
             cluster,
             name: format!("n{number}"),
+            lease: "1m",
             address: format!("127.77.0.{number}"),
             options: Vec::new(),
             preparation: String::new(),
@@ -191,7 +193,8 @@ impl Node {
 
     /// Writes the file with the node and these declarations.
     pub(crate) fn declare(&self, text: &str) {
-        let head = format!("cluster(\"test\", lease = \"1m\")\nnode(\"{}\", cpu = 8, memory = \"8GiB\")\n", self.name);
+        let head =
+            format!("cluster('test', lease = '{}')\nnode('{}', cpu = 8, memory = '8GiB')\n", self.lease, self.name);
         self.cluster.environment.write("icefield.star", &(head + text));
     }
 

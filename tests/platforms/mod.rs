@@ -5,4 +5,5 @@ mod clouds;
 mod conformance;
 mod kubernetes;
 mod nomad;
+mod standbys;
 mod vms;

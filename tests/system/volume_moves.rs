@@ -219,3 +219,40 @@ fn a_database_resumes_with_its_data_on_another_node() {
     assert_ne!(shop.home("db").0, home);
     assert_eq!(sql("select count(*), sum(number) from orders").trim(), "10000|50005000");
 }
+
+#[test]
+fn a_standby_takes_over_from_a_drained_node_and_from_a_dead_one() {
+    let mut shop = Shop::start(&database("db", "volume(standby = standby(max_loss = \"20s\"))"));
+    let wait_for_copy = |shop: &Shop, node: &str| {
+        let has_copy =
+            |status: &Value| status["standbys"][0]["node"] == node && status["standbys"][0]["copied_at"].is_u64();
+        shop.cluster.until("the standby has a copy", &["status", "--json"], has_copy);
+    };
+    let (home, original) = shop.home("db");
+    let other = if home == "n1" { "n2" } else { "n1" };
+    wait_for_copy(&shop, other);
+
+    // The original is deleted once it has a successor, and this link shows its last state.
+    let last_state = shop.cluster.environment.path("");
+    fs::hard_link(original.join("log"), last_state.join("log")).unwrap();
+    shop.ok(&["node", "drain", &home, "--yes"]);
+    let (node, switched) = shop.home("db");
+    assert_eq!(node, other);
+    let drained = complete(&last_state);
+    assert!(drained > 0 && complete(&switched) >= drained);
+    shop.ok(&["node", "uncordon", &home]);
+    wait_for_copy(&shop, &home);
+
+    shop.cluster.kill(other);
+    shop.cluster.until("it has failed over", &["status", "--json"], |status| replica(status, "db")["node"] == *home);
+    let (fenced, directory) = (complete(&switched), shop.home("db").1);
+    assert!(complete(&directory) >= drained);
+    let events = shop.ok(&["events"]);
+    assert!(events.contains(&format!("failed over to {home}, without the writes from 20")), "{events}");
+
+    shop.cluster.agent(other, &["s1"], &[]);
+    wait_for_copy(&shop, other);
+    let list = shop.ok(&["volume", "list"]);
+    assert!(list.contains("its standby has taken over, without the last writes"), "{list}");
+    assert_eq!(complete(&switched), fenced, "the orphan stays as it was");
+}

@@ -339,6 +339,11 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         ),
         (!bases.is_empty(), "base()", "node operating systems are not managed"),
         (spec.has_backups(), "backup", "nothing is backed up; use the platform's own backups"),
+        (
+            spec.services.values().any(|service| service.standby.is_some()),
+            "standby",
+            "no copy is kept; use the platform's replicated storage",
+        ),
         (lease.is_some(), "lease", "the platform decides when a node is lost"),
         (*policy != Default::default(), "placement()", "this setting is ignored on the target platform"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),

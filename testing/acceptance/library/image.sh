@@ -1,4 +1,4 @@
-# Writes a layer for a BusyBox image to stdout, made of this machine's packages. Arguments: some of postgres, patroni, valkey and weed.
+# Writes a layer for a BusyBox image to stdout, made of this machine's packages. Arguments: some of postgres, patroni, valkey, weed and gitea.
 # It assembles the layer in the working directory.
 # shellcheck shell=sh
 
@@ -34,6 +34,11 @@ add_valkey() {
 add_weed() {
   mkdir -p usr/bin
   strip -o usr/bin/weed "$(command -v weed)"
+}
+
+add_gitea() {
+  add_programs /usr/bin/git /usr/bin/sqlite3 "$(command -v gitea)"
+  mv ".$(command -v gitea)" usr/bin
 }
 
 for part; do "add_$part"; done

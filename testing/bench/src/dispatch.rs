@@ -74,6 +74,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &files::measure(common, (*nodes).max(1), (*mib).max(1), directory).await?)
             }
             Benchmark::VolumeMove(arguments) => print(common, &volumes::moves::measure(common, arguments).await?),
+            Benchmark::Standby(arguments) => print(common, &volumes::standby::measure(common, arguments).await?),
             Benchmark::Backup(arguments) => print(common, &volumes::backup::measure(common, *arguments).await?),
             Benchmark::Drivers(benchmark) => drivers::run(common, benchmark),
             Benchmark::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),

@@ -269,6 +269,9 @@ enum Benchmark {
     },
     /// Downtime of a service while its mostly idle volume of 2 GiB moves: goal a fifth of the baseline's
     VolumeMove(volumes::moves::MoveArguments),
+    /// Age of the standby of 2 GiB, of which 1 % changes each minute: goal within max_loss, with pauses under 1 % of the time.
+    /// TMPDIR chooses the file system
+    Standby(volumes::standby::StandbyArguments),
     /// Backup and restore of a volume of 2 GiB: goal 1.2 times restic alone. Needs restic
     Backup(volumes::VolumeArguments),
     #[command(flatten)]

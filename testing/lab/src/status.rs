@@ -70,6 +70,7 @@ pub fn status(states: [(Option<ReplicaState>, Option<&str>); 2], rollout: Rollou
         declared_by: Default::default(),
         services: vec![service],
         jobs: Vec::new(),
+        standbys: Vec::new(),
         cluster_backup: None,
         bases: Vec::new(),
         nodes: Vec::new(),

@@ -138,11 +138,15 @@ impl Agent {
         if let Some(Generation { config: plan, .. }) = generation {
             let running =
                 node.processes.iter().filter(|(_, process)| process.is_running()).map(|(replica, _)| replica.clone());
-            hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes()));
+            hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes(), now));
+            if std::mem::take(&mut hub.volumes().writes.has_lost) {
+                hub.fault("writes lost in a failover", format!("{} continues from its standby", self.node));
+            }
             disk.sync(plan, &mut hub.volumes(), now);
         }
         let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.config));
         let copies = generation.as_ref().map(|generation| disk.copies(&generation.config)).unwrap_or_default();
+        let standbys = disk.standby_reports().map(|report| report.at(Timestamp::from_millis(now))).collect();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         let capacity = Capacity { cpu: Cpu::from_millis(4_000), memory: Bytes::new(8 << 30), ports: None };
         Some(Heartbeat {
@@ -152,6 +156,7 @@ impl Agent {
             replicas: machine.node.reports(now),
             system: Some(machine.system.report()),
             copies,
+            standbys,
             inventory: Some(inventory),
             returning,
             number: 0,

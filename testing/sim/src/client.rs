@@ -288,7 +288,7 @@ impl Client {
                 self.hub.volumes().deletions.insert((copy.node.clone(), copy.id, copy.epoch));
             }
         }
-        let replica = ReplicaId::new(name("store"), ReplicaIndex::new(0));
+        let replica = ReplicaId::new(name(["store", crate::declare::LEDGER][self.rng.below(2)]), ReplicaIndex::new(0));
         let step = match state.moves.get(&replica) {
             Some(running) => VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled },
             None => {

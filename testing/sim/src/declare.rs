@@ -1,12 +1,17 @@
 use icefield_spec::{
     Base, Bytes, Condition, Cpu, Dependency, Job, Machine, Millis, Name, Node, Port, RebootPolicy, Revision, Rules,
-    Run, SecretVersion, Service, Share, Spec, Spread, StorePath, Strategy, Unit, Update, Volume, Wait,
+    Run, SecretVersion, Service, Share, Spec, Spread, StandbyPolicy, StorePath, Strategy, Unit, Update, Volume, Wait,
 };
 
 use crate::rng::Rng;
 
 /// The service that is a singleton.
 const SINGLETON: &str = "only";
+
+/// The service with a standby.
+pub(crate) const LEDGER: &str = "ledger";
+/// Its `max_loss`, in milliseconds. It is so low that about half of all failovers must wait.
+pub(crate) const MAX_LOSS: u64 = 5_000;
 
 /// The secrets that services use.
 pub(crate) const SECRETS: [&str; 2] = ["api-key", "store-key"];
@@ -91,6 +96,7 @@ impl SpecVariant {
             (SINGLETON, service(1, unit(&self.versions[2], 500))),
             ("store", service(1, unit(&self.versions[3], 500))),
             ("cart", service(cart, unit(&self.versions[4], 100))),
+            (LEDGER, service(1, unit(&self.versions[3], 100))),
         ];
         // Each service is updated in a different way, so that the invariants check the limits of every strategy.
         services[0].1.update.max_unavailable = 0;
@@ -108,6 +114,9 @@ impl SpecVariant {
         services[3].1.update.prefer_surge = true;
         services[2].1.unit.singleton = true;
         services[3].1.unit.volumes.insert(name("data"), Volume::default());
+        services[5].1.unit.volumes.extend(["data", "log"].map(|key| (name(key), Volume::default())));
+        services[5].1.unit.singleton = true;
+        services[5].1.standby = Some(StandbyPolicy { max_loss: Some(Millis::new(MAX_LOSS)) });
         // An attempt that is lost with its node counts as a retry, and nodes are lost often here.
         let mut job = Job { retries: 50, backoff: Millis::new(200), ..Job::new(unit(&self.versions[5], 500)) };
         if let Some(versions) = self.secrets {
@@ -150,7 +159,7 @@ impl SpecVariant {
 }
 
 /// The names of the services.
-pub(crate) const SERVICES: [&str; 5] = ["web", "api", SINGLETON, "store", "cart"];
+pub(crate) const SERVICES: [&str; 6] = ["web", "api", SINGLETON, "store", "cart", LEDGER];
 
 /// Returns the name of a node.
 pub(crate) fn node_name(at: usize) -> Name {

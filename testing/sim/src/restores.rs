@@ -295,7 +295,7 @@ impl Host {
             self.disk.run_backup_tasks(plan, &mut shared.repositories, now);
         }
         // A run that models processes also models their data.
-        self.disk.write(plan, plan.replicas.keys().filter(|_| self.roles.is_none()).cloned(), shared)
+        self.disk.write(plan, plan.replicas.keys().filter(|_| self.roles.is_none()).cloned(), shared, 0)
     }
 
     fn receive(&mut self, offered: Option<Generation>) {

@@ -3,26 +3,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{
-    BackupReport, BackupTaskState, CopyFailure, CopyState, StoredVolume, VolumeCopy, VolumeFault, VolumeInventory,
-    VolumeMetadata, VolumeOwner,
+    BackupReport, BackupTaskState, CopyFailure, CopyState, StandbyCopy, StandbyReport, StoredVolume, VolumeCopy,
+    VolumeFault, VolumeInventory, VolumeMetadata, VolumeOwner,
 };
-use icefield_plan::{BackupAction, BackupTaskId, Epoch, NodeConfig, ReplicaId, VolumeId};
-use icefield_spec::Name;
+use icefield_plan::{BackupAction, BackupTaskId, Epoch, NodeConfig, PlannedStandby, ReplicaId, StandbyId, VolumeId};
+use icefield_spec::{Millis, Name, Timestamp};
 
-use crate::invariants::volumes::Writes;
+use crate::invariants::volumes::{Content, Writes};
 use crate::repositories::Repositories;
 
 /// The time that a pre-copy takes, and a final pass, in milliseconds.
 const COPY: u64 = 300;
+/// The interval between the rounds of a standby, in milliseconds.
+const ROUND: u64 = 1_500;
 
 /// The volumes on a machine's disk, each with the number of the writes to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
-    volumes: BTreeMap<VolumeId, (VolumeMetadata, u64)>,
+    volumes: BTreeMap<VolumeId, (VolumeMetadata, Content)>,
+    /// The last complete copy of each standby.
+    standbys: BTreeMap<StandbyId, Round>,
+    /// The rounds that are being received. They do not survive a power cut.
+    receiving: BTreeMap<StandbyId, Round>,
     /// The pre-copies: the time when they began, and whether they have caught up. They do not survive a power cut.
     precopying: BTreeMap<(VolumeId, Epoch), (u64, bool)>,
     /// The final passes in progress: the content, and the time when they began. They do not survive a power cut.
-    copying: BTreeMap<(VolumeId, Epoch), (u64, u64)>,
+    copying: BTreeMap<(VolumeId, Epoch), (Content, u64)>,
     /// The results of backup tasks. After a power cut, the tasks run again.
     finished_tasks: BTreeMap<BackupTaskId, BackupTaskState>,
 }
@@ -34,7 +40,24 @@ pub(crate) struct SharedVolumes {
     pub(crate) repositories: Repositories,
     /// The copies that their nodes are asked to delete.
     pub(crate) deletions: BTreeSet<(Name, VolumeId, Epoch)>,
-    offers: BTreeMap<(Name, VolumeId, Epoch), u64>,
+    offers: BTreeMap<(Name, VolumeId, Epoch), Content>,
+    /// The last round that the source of each standby has offered.
+    rounds: BTreeMap<(Name, StandbyId), Round>,
+}
+
+/// The volumes of a standby at one instant.
+#[derive(Debug, Clone)]
+struct Round {
+    time: u64,
+    volumes: BTreeMap<VolumeId, (Epoch, Content)>,
+    /// The epochs of the switchover that was in progress.
+    switchover: Option<BTreeMap<VolumeId, Epoch>>,
+}
+
+impl Round {
+    fn epochs(&self) -> BTreeMap<VolumeId, Epoch> {
+        self.volumes.iter().map(|(id, (epoch, _))| (*id, *epoch)).collect()
+    }
 }
 
 impl Disk {
@@ -54,14 +77,15 @@ impl Disk {
         plan: &NodeConfig,
         running: impl Iterator<Item = ReplicaId>,
         shared: &mut SharedVolumes,
+        now: u64,
     ) -> Result<(), String> {
         for replica in running {
             if !self.is_ready(plan, &replica) {
                 continue;
             }
-            for planned in plan.replicas[&replica].volumes.values() {
+            for (key, planned) in &plan.replicas[&replica].volumes {
                 let (_, content) = self.volumes.get_mut(&planned.id).expect("a ready volume exists");
-                *content = shared.writes.write(&replica, planned.id, &plan.node, *content)?;
+                *content = shared.writes.write((&replica, key), planned.id, &plan.node, *content, now)?;
             }
         }
         Ok(())
@@ -94,6 +118,73 @@ impl Disk {
             }
         }
         self.volumes.retain(|id, (metadata, _)| !shared.deletions.remove(&(plan.node.clone(), *id, metadata.epoch)));
+        self.volumes.retain(|id, (metadata, _)| plan.removals.get(id).is_none_or(|epoch| metadata.epoch > *epoch));
+        self.standbys.retain(|id, _| plan.standbys.contains_key(id));
+        for (id, planned) in &plan.standbys {
+            if planned.to == plan.node {
+                self.keep_standby(*id, planned, shared, now);
+            } else if let Some(round) = self.round(planned, plan, now) {
+                shared.rounds.insert((plan.node.clone(), *id), round);
+            }
+        }
+    }
+
+    /// Returns the round that the source of a standby would send now.
+    fn round(&self, planned: &PlannedStandby, plan: &NodeConfig, time: u64) -> Option<Round> {
+        let switchover = planned.promotion.as_ref().map(|promotion| promotion.epochs.clone());
+        let volumes = planned.volumes.iter().map(|(id, volume)| {
+            let (metadata, content) = self.volumes.get(id)?;
+            let epoch = match plan.sends.get(id).filter(|send| send.cutover && switchover.is_some()) {
+                Some(send) => metadata.sent_to.as_ref().filter(|_| metadata.epoch < send.epoch).map(|_| send.epoch),
+                None => VolumeFault::of(&volume.original, self.stored(*id).as_ref())
+                    .is_none()
+                    .then_some(volume.original.epoch),
+            };
+            Some((*id, (epoch?, *content)))
+        });
+        let volumes: BTreeMap<_, _> = volumes.collect::<Option<_>>()?;
+        (!volumes.is_empty()).then_some(Round { time, volumes, switchover })
+    }
+
+    fn keep_standby(&mut self, id: StandbyId, planned: &PlannedStandby, shared: &SharedVolumes, now: u64) {
+        if let Some(round) = self.receiving.get(&id).filter(|round| now >= round.time + COPY).cloned() {
+            self.receiving.remove(&id);
+            self.standbys.insert(id, round);
+        }
+        let last = self.standbys.get(&id);
+        if let Some((promotion, copy)) =
+            planned.promotion.as_ref().zip(last).filter(|(one, copy)| one.accepts(&copy.epochs()))
+        {
+            for (volume, epoch) in &promotion.epochs {
+                if self.volumes.get(volume).is_some_and(|(metadata, _)| metadata.epoch >= *epoch) {
+                    continue;
+                }
+                let (copied, content) = copy.volumes[volume];
+                let content = Content { has_failed_over: content.has_failed_over || copied != *epoch, ..content };
+                let listed = planned.volumes[volume].clone();
+                let metadata = VolumeMetadata::new(*volume, *epoch, listed.owner, listed.key);
+                if let Some((older, content)) = self.volumes.insert(*volume, (metadata, content)) {
+                    let id = VolumeId::derive(&(volume, older.epoch));
+                    self.volumes
+                        .insert(id, (VolumeMetadata { id, sent_to: None, is_set_aside: true, ..older }, content));
+                }
+            }
+            return;
+        }
+        let interval = if planned.promotion.is_some() { 1 } else { ROUND };
+        let offered = shared.rounds.get(&(planned.from.clone(), id));
+        if let Some(round) = offered.filter(|round| last.is_none_or(|last| round.time >= last.time + interval)) {
+            self.receiving.entry(id).or_insert_with(|| round.clone());
+        }
+    }
+
+    /// Returns the reports of the standbys, without their ages.
+    pub(crate) fn standby_reports(&self) -> impl Iterator<Item = StandbyReport> {
+        self.standbys.iter().map(|(id, round)| {
+            let copy =
+                StandbyCopy { time: Timestamp::from_millis(round.time), epochs: round.epochs(), pause: Millis::new(0) };
+            StandbyReport { copy: Some(copy), ..StandbyReport::new(*id) }
+        })
     }
 
     /// Runs the backup tasks that are new in `plan`.
@@ -103,11 +194,11 @@ impl Disk {
             self.finished_tasks.entry(*id).or_insert_with(|| {
                 match &task.action {
                     BackupAction::Backup { volume, .. } => {
-                        repositories.save(task.repository, *volume, self.volumes[volume].1, now);
+                        repositories.save(task.repository, *volume, self.volumes[volume].1.writes, now);
                     }
                     BackupAction::Restore { snapshot, volume, .. } => {
                         let metadata = VolumeMetadata::new(*volume, Epoch::FIRST, task.owner.clone(), task.key.clone());
-                        self.volumes.entry(*volume).or_insert((metadata, repositories.content(snapshot)));
+                        self.volumes.entry(*volume).or_insert((metadata, Content::new(repositories.content(snapshot))));
                     }
                     BackupAction::Verify | BackupAction::List => {}
                 }
@@ -137,13 +228,17 @@ impl Disk {
             };
             Some(VolumeCopy { id: *id, epoch: fetch.epoch, state })
         });
-        reports.collect()
+        let switchovers = self.standbys.values().flat_map(|round| round.switchover.iter().flatten());
+        reports
+            .chain(switchovers.map(|(id, epoch)| VolumeCopy { id: *id, epoch: *epoch, state: CopyState::CaughtUp }))
+            .collect()
     }
 
     /// Forgets everything that is not safely on disk.
     pub(crate) fn lose_power(&mut self) {
         self.precopying.clear();
         self.copying.clear();
+        self.receiving.clear();
         self.finished_tasks.clear();
     }
 
@@ -152,9 +247,9 @@ impl Disk {
     }
 
     /// Writes metadata, if there is any, and returns the content of its volume.
-    fn set(&mut self, metadata: Option<VolumeMetadata>) -> Option<u64> {
+    fn set(&mut self, metadata: Option<VolumeMetadata>) -> Option<Content> {
         let metadata = metadata?;
-        let content = self.volumes.get(&metadata.id).map_or(0, |(_, content)| *content);
+        let content = self.volumes.get(&metadata.id).map(|(_, content)| *content).unwrap_or_default();
         self.volumes.insert(metadata.id, (metadata, content));
         Some(content)
     }

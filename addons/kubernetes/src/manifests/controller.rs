@@ -61,6 +61,7 @@ impl Compiler<'_> {
             generated_secrets: _,
             backups: _,
             skips_backups: _,
+            standby: _,
             metrics: _,
             deadline: _,
             deadline_from: _,

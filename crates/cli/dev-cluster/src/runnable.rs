@@ -19,6 +19,10 @@ pub fn skip_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String
         spec.jobs.values_mut().for_each(|job| job.backups.clear());
         lines.push("backups are skipped in a development cluster".to_owned());
     }
+    // Without root, an agent cannot read the files of a container's other users.
+    if spec.services.values_mut().filter_map(|service| service.standby.take()).count() > 0 {
+        lines.push("standbys are skipped in a development cluster".to_owned());
+    }
     Ok(lines)
 }
 

@@ -92,6 +92,7 @@ mod tests {
             unplaced: vec![],
             scaled: vec![],
             sizes: Default::default(),
+            warnings: Default::default(),
             basis: None,
         };
         SavedPlan::new(ApplyRequest::unconditional(spec), report)

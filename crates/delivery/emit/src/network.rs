@@ -46,6 +46,8 @@ pub fn agentless_warnings(spec: &Spec) -> Vec<String> {
     // The mesh has its own warning.
     let restricted = spec.services.iter().filter(|(_, service)| !service.allow.is_empty() && spec.mesh.is_none());
     warn(restricted.map(|(name, _)| name).collect(), "allow() is not enforced");
+    let with_standby = spec.services.iter().filter(|(_, service)| service.standby.is_some());
+    warn(with_standby.map(|(name, _)| name).collect(), "no standby copy is kept");
     if spec.has_backups() {
         warnings.push("nothing is backed up, because only servers and agents take backups".into());
     }

@@ -125,6 +125,7 @@ pub use storage::recovery::{
     ClusterBackupKind, ClusterBackupRuns, ClusterBackupStatus, ClusterSnapshot, ExportedRecoveryKey,
     RepositoryCredentials, SERVER_REPOSITORIES_PATH, TaskCredentials,
 };
+pub use storage::standby::{StandbyCopy, StandbyReport, StandbyStatus};
 pub use storage::volume::{
     OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus, VolumeRelease,
     VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,

@@ -18,6 +18,7 @@ pub(crate) enum Component {
     Backup(Box<BackupPolicy>),
     BackupTarget(BackupTarget),
     Retention(Retention),
+    Standby(icefield_spec::StandbyPolicy),
     Dump(Dump),
     Health(Health),
     Condition(Condition),
@@ -80,6 +81,7 @@ pub(crate) struct DeclaredVolume {
     pub(crate) volume: Volume,
     pub(crate) name: Option<Name>,
     pub(crate) backup: Option<BackupSetting>,
+    pub(crate) standby: Option<icefield_spec::StandbyPolicy>,
 }
 
 /// The value of an argument `backup`; `None` for `False`.
@@ -87,6 +89,6 @@ pub(crate) type BackupSetting = Option<Box<BackupPolicy>>;
 
 impl From<Volume> for DeclaredVolume {
     fn from(volume: Volume) -> Self {
-        Self { volume, name: None, backup: None }
+        Self { volume, name: None, backup: None, standby: None }
     }
 }

@@ -118,6 +118,7 @@ fn validate(session: &Session<'_>, root: &str) {
     attach_objectives(session);
     isolate(session);
     complete_mesh(session);
+    session.declarations.borrow_mut().spec.spread_standbys();
     check_infrastructure(session);
     let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);
     mark_generated_secrets(&mut session.declarations.borrow_mut());

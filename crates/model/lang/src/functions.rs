@@ -121,6 +121,7 @@ pub(crate) static FUNCTIONS: &[&Function] = &[
     &volume::NFS,
     &volume::RBD,
     &volume::STORE,
+    &volume::STANDBY,
     &backup::BACKUP,
     &backup::RETENTION,
     &backup::DUMP,

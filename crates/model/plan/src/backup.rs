@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ReplicaId;
 use crate::{VolumeId, VolumeOwner};
 
-/// An error from parsing the ID of a repository, task or snapshot.
+/// An error from parsing the ID of a repository, task, standby or snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ID: expected {0}")]
 pub struct InvalidBackupId(&'static str);
@@ -77,6 +77,11 @@ derived_id! {
 derived_id! {
     /// The identity of a [`BackupTask`]: `task-` and 16 hexadecimal digits. A retry is a new task.
     BackupTaskId, "task-"
+}
+
+derived_id! {
+    /// The identity of a [`crate::PlannedStandby`], and its directory name on its node: `standby-` and 16 hexadecimal digits.
+    StandbyId, "standby-"
 }
 
 /// The ID of a restic snapshot: 64 hexadecimal digits.

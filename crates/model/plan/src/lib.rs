@@ -19,12 +19,13 @@ mod network;
 mod node_config;
 mod placement;
 mod replica;
+mod standby;
 mod volume;
 mod volume_owner;
 
 pub use backup::{
     BackupAction, BackupTask, BackupTaskId, InvalidBackupId, PlannedBackups, PlannedDump, RepositoryAccess,
-    RepositoryId, RepositoryLocation, SnapshotId,
+    RepositoryId, RepositoryLocation, SnapshotId, StandbyId,
 };
 pub use change::{Change, ChangeKind};
 pub use compile::{Fleet, compile, node_config, units_of};
@@ -44,5 +45,6 @@ pub use node_config::{
 };
 pub use placement::{Assignment, Placement};
 pub use replica::{InvalidReplica, ReplicaId};
+pub use standby::{PlannedStandby, Promotion, StandbyVolume};
 pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};
 pub use volume_owner::{InvalidVolumeOwner, VolumeOwner};

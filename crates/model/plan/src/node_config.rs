@@ -10,7 +10,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ReplicaId;
-use crate::{PlannedBackups, PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
+use crate::{
+    Epoch, PlannedBackups, PlannedMesh, PlannedStandby, PlannedVolume, StandbyId, VolumeFetch, VolumeId, VolumeSend,
+};
 
 /// The schema version of node configs. An agent rejects a config with any other.
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
@@ -53,6 +55,12 @@ pub struct NodeConfig {
     /// The volumes that this node copies from others.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fetches: BTreeMap<VolumeId, VolumeFetch>,
+    /// The standby copies that this node keeps, or feeds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub standbys: BTreeMap<StandbyId, PlannedStandby>,
+    /// The orphaned volumes to delete, unless they have a higher epoch than this by now.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removals: BTreeMap<VolumeId, Epoch>,
     /// The backup tasks of this node, and the access of others to the repositories that it stores.
     #[serde(default, skip_serializing_if = "PlannedBackups::is_empty")]
     pub backups: PlannedBackups,
@@ -198,6 +206,8 @@ impl NodeConfig {
             teams: BTreeMap::new(),
             sends: BTreeMap::new(),
             fetches: BTreeMap::new(),
+            standbys: BTreeMap::new(),
+            removals: BTreeMap::new(),
             backups: PlannedBackups::default(),
             recovering: false,
             log_sinks: BTreeMap::new(),

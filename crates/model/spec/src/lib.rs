@@ -113,6 +113,7 @@ pub use workload::restart_policy::RestartPolicy;
 pub use workload::schedule::{CalendarFields, InvalidSchedule, ParsedSchedule, Schedule};
 pub use workload::secret_variable::{SecretVariable, ValuePart};
 pub use workload::service::Service;
+pub use workload::standby::StandbyPolicy;
 pub use workload::stop::{Stop, StopSignal, StopTarget};
 pub use workload::store::{Lineage, Membership, Store};
 pub use workload::unit::Unit;

@@ -65,6 +65,10 @@ impl DriverResults {
             supports: icefield_api::ClusterVersion::SUPPORTED,
             system: format!("{}-linux", std::env::consts::ARCH).into(),
             tools: tools.collect(),
+            has_snapshots: [drivers.host.dirs.volumes(), drivers.host.dirs.root().to_owned()]
+                .iter()
+                .find(|directory| directory.exists())
+                .is_some_and(|directory| crate::volumes::btrfs::is_on_btrfs(directory)),
             driver_checks: checked.collect(),
         };
         Self { info, began: Uptime::START, is_final: false }

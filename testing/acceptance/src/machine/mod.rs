@@ -197,8 +197,15 @@ impl Machine {
         self.container = None;
     }
 
+    /// Shuts it down in order, as the first half of a reboot.
+    pub fn shut_down(&mut self) {
+        // The command may be killed before it returns.
+        let _ = self.shell().try_run("systemctl poweroff");
+        self.container.take().unwrap().nspawn.wait().unwrap();
+    }
+
     /// Plugs the network cable in, or pulls it.
-    pub(crate) fn set_plugged(&self, plugged: bool) {
+    pub fn set_plugged(&self, plugged: bool) {
         self.network.hosts.borrow().set_plugged(self.host, plugged).unwrap();
     }
 

@@ -9,6 +9,7 @@ mod library;
 mod network;
 mod nixos;
 mod recovery;
+mod standby;
 mod tutorial;
 mod vps;
 

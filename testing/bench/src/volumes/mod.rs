@@ -1,7 +1,8 @@
-//! Moves, backups and restores of a large volume, on a cluster with TLS and two nodes on this machine.
+//! Moves, standbys, backups and restores of a large volume, on a cluster with TLS and two nodes on this machine.
 
 pub(crate) mod backup;
 pub(crate) mod moves;
+pub(crate) mod standby;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -65,7 +66,7 @@ impl VolumeCluster {
         let program = PROGRAM.replace("$PAUSE", &pause.as_secs_f64().to_string());
         let config = format!(
             r#"
-cluster("bench", lease = "30s")
+cluster("bench")
 node("n1", cpu = 2, memory = "1GiB")
 node("n2", cpu = 2, memory = "1GiB")
 service("db", run = exec(["sh", "-c", {program:?}]), cpu = 1, memory = "64MiB", volumes = {{"data": {volume}}})

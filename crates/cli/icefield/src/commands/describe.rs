@@ -77,6 +77,7 @@ struct Description {
     /// The NixOS systems of a node, newest first.
     systems: Vec<SystemEntry>,
     volumes: Vec<VolumeStatus>,
+    standbys: Vec<icefield_api::StandbyStatus>,
     backups: Vec<BackupStatus>,
     /// The events that the cluster retains, oldest first.
     events: Vec<Event>,
@@ -164,6 +165,7 @@ impl Describer {
             name: name.to_owned(),
             conditions: self.status.conditions.iter().filter(|condition| is_own(condition)).cloned().collect(),
             volumes: self.volumes.iter().filter(|volume| has_volume(&volume.owner)).cloned().collect(),
+            standbys: self.status.standbys.iter().filter(|standby| has_volume(&standby.owner)).cloned().collect(),
             backups: self.status.backups.iter().filter(|backup| has_volume(&backup.owner)).cloned().collect(),
             ..Description::default()
         }
@@ -286,6 +288,7 @@ impl Description {
         blocks.extend(self.tables.iter().cloned());
         blocks.extend([
             first_rows(&volumes, "volume list"),
+            first_rows(&render::standbys(&self.standbys, connect::now()), "status"),
             first_rows(&render::backups(&self.backups, connect::now()), "backup list"),
             titled("LAST EVENTS", lines(&events)),
             titled("LAST LOG LINES", lines(last(&self.log))),

@@ -70,6 +70,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
             .conditions
             .retain(|condition| condition.is_about("service", service.as_str()) || condition.is_within(&volumes));
         status.backups.retain(|volume| !volume.owner.shared && volume.owner.service == service);
+        status.standbys.retain(|standby| !standby.owner.shared && standby.owner.service == service);
         status.jobs.clear();
         status.bases.clear();
     }

@@ -79,4 +79,4 @@ pub(crate) use stubs::stubs;
 pub use table::Table;
 pub(crate) use top::Top;
 pub(crate) use trust::{authorities, join_tokens, token_expiry_warning, user_tokens};
-pub(crate) use volumes::volumes;
+pub(crate) use volumes::{standbys, volumes};

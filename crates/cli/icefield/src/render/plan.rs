@@ -46,6 +46,9 @@ pub(crate) fn plan(report: &PlanReport) -> String {
     if text.is_empty() {
         text.push_str("No changes: the file is already applied.\n");
     }
+    for (service, warning) in report.warnings.iter().flat_map(|(service, all)| std::iter::repeat(service).zip(all)) {
+        let _ = writeln!(text, "{} {service}: {warning}", style("!").yellow());
+    }
     for planned in &report.scaled {
         let _ = writeln!(text, "{} {}", style("=").cyan(), planned_scale(planned));
     }

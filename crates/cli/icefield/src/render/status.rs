@@ -5,7 +5,7 @@ use icefield_command::paint::{Painted, style};
 use crate::render::conditions::{conditions, find};
 use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
-use crate::render::{Table, backups, bases, jobs, nodes, scaled, sizes, time};
+use crate::render::{Table, backups, bases, jobs, nodes, scaled, sizes, standbys, time};
 
 /// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas and volumes are omitted first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {
@@ -21,7 +21,8 @@ pub(crate) fn status(status: &Status, rows: usize) -> String {
     };
     let sizes = sizes(sized(status).filter(|(_, size)| size.is_notable()));
     let backups = backups(&status.backups, now());
-    let whole = blocks(&[&head, &services, &sizes, &jobs, &replicas, &backups, &bases, &nodes]);
+    let standbys = standbys(&status.standbys, now());
+    let whole = blocks(&[&head, &services, &sizes, &jobs, &replicas, &standbys, &backups, &bases, &nodes]);
     if whole.lines().count() <= rows {
         return whole;
     }
@@ -41,6 +42,7 @@ pub(crate) fn service(status: &Status) -> String {
         services(&status.services),
         sizes(sized(status)),
         replicas(&status.services),
+        standbys(&status.standbys, now()),
         backups(&status.backups, now()),
         nodes(&status.nodes, &status.conditions),
     ];

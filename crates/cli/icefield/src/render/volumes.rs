@@ -1,4 +1,7 @@
-use icefield_api::{CopyProgress, VolumeMoveStatus, VolumeState, VolumeStatus};
+use icefield_api::{CopyProgress, StandbyStatus, VolumeMoveStatus, VolumeState, VolumeStatus};
+use icefield_cluster::state::ago;
+use icefield_command::paint::style;
+use icefield_spec::Timestamp;
 
 use super::{Table, amount, time};
 
@@ -16,6 +19,29 @@ pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
             volume.epoch.to_string(),
             volume.node.to_string(),
             volume.moving.as_ref().map_or_else(|| state(volume), moving),
+        ]);
+    }
+    table.render()
+}
+
+/// Renders the table of standbys; nothing if there are none.
+pub(crate) fn standbys(standbys: &[StandbyStatus], now: Timestamp) -> String {
+    if standbys.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["OWNER", "STANDBY", "LAST COPY", "PAUSE", "MAX LOSS"]);
+    for standby in standbys {
+        let copy = match (standby.copied_at, standby.progress) {
+            (Some(time), _) => ago(now, time),
+            (None, Some(CopyProgress { copied, total })) => format!("{} of {} copied", amount(copied), amount(total)),
+            (None, None) => style("none").yellow().to_string(),
+        };
+        table.row([
+            standby.owner.to_string(),
+            standby.node.as_ref().map_or_else(|| style("none").yellow().to_string(), ToString::to_string),
+            copy,
+            standby.pause.map(|pause| pause.to_string()).unwrap_or_default(),
+            standby.max_loss.map_or_else(|| "none: failover is manual".into(), |loss| loss.to_string()),
         ]);
     }
     table.render()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use icefield_api::{Condition, RolloutState, ServiceStatus, Status};
+use icefield_api::{Condition, RolloutState, ServiceStatus, StandbyStatus, Status};
 
 use super::{Exposition, word};
 
@@ -57,6 +57,14 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
     let mut family = out.gauge("icefield_job_succeeded", "1 if the last run of a job has succeeded.")?;
     let mut jobs = status.jobs.iter().filter(|job| job.last.is_some());
     jobs.try_for_each(|job| family.add_service(("name", &job.name), &[], u8::from(job.succeeded)))?;
+    let mut family = out.gauge(
+        "icefield_standby_copy_time_seconds",
+        "Unix time up to which the standby of a volume has all writes; 0 without a copy.",
+    )?;
+    for StandbyStatus { owner, copied_at, .. } in &status.standbys {
+        let seconds = copied_at.map_or(0, |time| time.millis() / 1_000) as f64;
+        family.add_service(("name", &owner.service), &[("owner", &owner.to_string())], seconds)?;
+    }
     let mut states = BTreeMap::from([("ready".to_owned(), 0_u32), ("lost".to_owned(), 0)]);
     status.nodes.iter().for_each(|node| *states.entry(word!(node.state)).or_default() += 1);
     let mut family = out.gauge("icefield_nodes", "Number of nodes by state.")?;

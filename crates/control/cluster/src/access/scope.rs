@@ -80,6 +80,7 @@ impl<'a> Scope<'a> {
         status.services.retain(|service| self.has(&service.name));
         status.jobs.retain(|job| self.has(&job.name));
         status.backups.retain(|backup| self.has(&backup.owner.service));
+        status.standbys.retain(|standby| self.has(&standby.owner.service));
         status.declared_by.retain(|name, _| self.has(name));
         status.conditions.retain(|condition| self.has_condition(condition));
         status.silences.retain(|silence| silence.subject.is_none() || self.is_unrestricted());

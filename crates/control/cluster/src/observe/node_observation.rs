@@ -3,10 +3,10 @@ use std::sync::Arc;
 
 use icefield_api::{
     AgentUrl, BackupReport, BackupTaskState, ClockReport, CopyState, FullDisk, Heartbeat, Line, LogSinkFailure,
-    ReplicaReport, SystemReport, VolumeCopy, VolumeInventory,
+    ReplicaReport, StandbyReport, SystemReport, VolumeCopy, VolumeInventory,
 };
 use icefield_placement::ReplicaId;
-use icefield_plan::{BackupTaskId, Epoch, GenerationNumber, VolumeId};
+use icefield_plan::{BackupTaskId, Epoch, GenerationNumber, StandbyId, VolumeId};
 use icefield_spec::{Millis, Revision, ServiceName, Timestamp};
 
 use super::predecessors::Predecessors;
@@ -60,6 +60,8 @@ pub(crate) struct NodeObservation {
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that the node is copying from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
+    /// The standby copies that it keeps.
+    standbys: Vec<StandbyReport>,
     /// The reports of its backup tasks, and the time when they last changed.
     backups: Vec<BackupReport>,
     pub(crate) backups_changed_at: Timestamp,
@@ -71,6 +73,8 @@ pub(crate) struct NodeObservation {
     pub(crate) runaway_ppm: Option<i32>,
     /// The reason why its agent cannot read its newest config.
     pub(crate) unreadable_config: Option<Line>,
+    /// True if its machine waits for switchovers before it shuts down.
+    pub(crate) departing: bool,
     /// True if its agent has shut down and stopped its replicas.
     pub(crate) leaving: bool,
     /// True if its agent has exited to hand its replicas over to a new agent.
@@ -130,6 +134,7 @@ impl NodeObservation {
             demand: heartbeat.demand,
             inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
+            standbys: heartbeat.standbys,
             backups_changed_at: before
                 .filter(|before| before.backups == heartbeat.backups)
                 .map_or(at, |before| before.backups_changed_at),
@@ -138,6 +143,7 @@ impl NodeObservation {
             clock: heartbeat.clock.map(Arc::new),
             runaway_ppm: heartbeat.runaway_ppm,
             unreadable_config: heartbeat.unreadable_config,
+            departing: heartbeat.departing,
             leaving: heartbeat.leaving,
             handing_over: heartbeat.returning,
             endpoints: heartbeat.endpoints,
@@ -178,6 +184,12 @@ impl NodeObservation {
         self.copies.iter().find(|copy| copy.id == id && copy.epoch == epoch).map(|copy| &copy.state)
     }
 
+    /// Returns the report of a standby, and the time of its copy by this server's clock.
+    pub(crate) fn standby(&self, id: StandbyId) -> Option<(&StandbyReport, Option<Timestamp>)> {
+        let report = self.standbys.iter().find(|report| report.id == id)?;
+        Some((report, report.copy.as_ref().map(|_| self.reported_at - report.age)))
+    }
+
     /// Returns the reported state of a backup task.
     pub(crate) fn backup_task(&self, id: BackupTaskId) -> Option<&BackupTaskState> {
         self.backups.iter().find(|report| report.task == id).map(|report| &report.state)
@@ -204,6 +216,7 @@ impl NodeObservation {
 
     /// Returns true if the status would show both alike. Times are ignored, because they pass without a visible change.
     pub(crate) fn has_same_status(&self, other: &Self) -> bool {
+        let ageless = |report: &StandbyReport| StandbyReport { age: Millis::default(), ..report.clone() };
         self.generation == other.generation
             && self.handing_over == other.handing_over
             && self.problems == other.problems
@@ -211,6 +224,7 @@ impl NodeObservation {
             && self.system == other.system
             && self.log_sinks == other.log_sinks
             && self.inventory == other.inventory
+            && self.standbys.iter().map(ageless).eq(other.standbys.iter().map(ageless))
             && ClockReport::are_equivalent(self.clock.as_deref(), other.clock.as_deref())
             && self.replicas.len() == other.replicas.len()
             && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| shows_alike(a, b))

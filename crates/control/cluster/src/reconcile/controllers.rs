@@ -14,11 +14,12 @@ use super::on_demand::IdleTimers;
 use super::safe_moves::{MoveKind, PendingMoves};
 use super::schedule::Scheduling;
 use super::spread::Spreads;
+use super::standbys::StandbyCache;
 use super::volumes::VolumeSync;
 use super::{
     Config, backups, bases, clocks, conditions, drain, evacuations, holders, jobs, leases, moves, on_demand, overload,
-    pushes, rebalance, recovery, reservations, restarts, risks, rollouts, schedule, sizes, spread, stores, stranded,
-    trust, upgrade, volumes,
+    pushes, rebalance, recovery, reservations, restarts, risks, rollouts, schedule, sizes, spread, standbys, stores,
+    stranded, trust, upgrade, volumes,
 };
 use crate::observe::Observations;
 use crate::state::BaseStep;
@@ -50,6 +51,9 @@ const CONTROLLERS: &[(Turn, Controller)] = &[
     (Alone, One(evacuations::revert_evacuation)),
     (Alone, One(evacuations::evacuate)),
     (Alone, One(stranded::due)),
+    // A machine that shuts down waits only seconds for its switchovers. A drain must find a standby in place, or it stops the replica.
+    (Alone, One(standbys::take_over)),
+    (Alone, One(standbys::due)),
     // A rollout of a store counts its members, so they must be up to date.
     (Alone, One(stores::due)),
     (Alone, Many(bases::due)),
@@ -117,6 +121,7 @@ pub(super) struct Memory {
     pub(super) next_rollout: Option<ServiceName>,
     pub(super) failed_evacuations: FailedEvacuations,
     pub(super) volumes: VolumeSync,
+    pub(super) standbys: StandbyCache,
     pub(super) backups: BackupAgenda,
     pub(super) idle_timers: IdleTimers,
     pub(super) spreads: Spreads,

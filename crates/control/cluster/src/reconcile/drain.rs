@@ -13,7 +13,7 @@ use crate::{Command, State};
 ///
 /// The rules: a replica leaves only for a node that can take it. Replicas that cannot run elsewhere, because they have
 /// volumes or belong to a daemon, are stopped when nothing else is left on the node, because others may depend on them.
-/// Both wait for the disruption budget and the rollout of their service, unless the drain is forced.
+/// One that is switching over to its standby leaves by that. All wait for the disruption budget and the rollout of their service, unless the drain is forced.
 pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
     let Pass { state, seen, now, .. } = *pass;
     let draining = seen.examined(state).filter(|(node, record, _)| {
@@ -69,6 +69,11 @@ fn pinned_removals(state: &State, mut budget: DisruptionBudget<'_>, nodes: &[&Na
     let mut groups: Vec<(&Name, Vec<ReplicaId>)> = (nodes.iter().filter(has_only_pinned))
         .flat_map(|node| pinned_on(state, node).into_iter().map(|group| (*node, group)))
         .collect();
+    let is_switching = |replica: &ReplicaId| {
+        let mut moves = state.volume_owners(replica).into_iter().filter_map(|owner| state.move_of(&owner));
+        moves.any(|running| running.standby.is_some()) && !state.is_force_drained(replica)
+    };
+    groups.iter_mut().for_each(|(_, group)| group.retain(|replica| !is_switching(replica)));
     groups.sort_by_cached_key(|(_, group)| group.iter().any(|replica| budget.view(replica).is_active()));
     groups.retain(|(_, group)| take_pinned(state, &mut budget, group).is_ok());
     let removals = groups.into_iter().flat_map(|(node, group)| {

@@ -11,6 +11,7 @@ use super::drain::{pin_reason, pinned_on, take_pinned};
 use super::host::{UnjoinedNodes, host};
 use super::placing::engine;
 use super::safe_moves::SafeMoves;
+use super::standbys::can_switch_over;
 use crate::State;
 use crate::observe::Observations;
 
@@ -49,6 +50,11 @@ pub(crate) fn preview_drain(
         }
     }
     let mut outcome = |replica: &ReplicaId| {
+        let standby = state.volume_owners(replica).iter().find_map(|owner| state.standby_of(owner));
+        if let Some((_, standby)) = standby.filter(|(id, standby)| can_switch_over(state, seen, *id, standby, now)) {
+            let waits_for = pinned_waits.get(&replica.service).cloned();
+            return DrainOutcome::Moves { to: standby.node.clone(), stops_first: true, waits_for };
+        }
         if let Some(because) = pin_reason(state, replica) {
             return DrainOutcome::Stops { reason: because, waits_for: pinned_waits.get(&replica.service).cloned() };
         }

@@ -27,7 +27,7 @@ pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
             && !may_run_elsewhere(seen, config, node, now);
         let reason = if has_stopped {
             "the replica has stopped"
-        } else if now >= config.guaranteed_expiry(until(seen, inherited, node.as_str()), inherited) {
+        } else if now >= config.guaranteed_expiry(latest_lease_expiry(seen, inherited, node.as_str()), inherited) {
             "the lease expired"
         } else {
             continue;
@@ -40,7 +40,7 @@ pub(super) fn due(pass: &mut Pass<'_>) -> Vec<Command> {
 }
 
 /// Returns the latest possible expiry of a node's singleton lease.
-fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
+pub(super) fn latest_lease_expiry(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
     seen.lease_expiry(node).max(seen.since() + inherited)
 }
 
@@ -180,7 +180,7 @@ mod tests {
             now += gap;
             let lease = hear(&sample, &mut seen, 0, true, time(now)).unwrap();
             assert!(lease <= config.longest_lease);
-            assert!(until(&seen, config.longest_lease, "n1") >= time(now) + lease);
+            assert!(latest_lease_expiry(&seen, config.longest_lease, "n1") >= time(now) + lease);
         }
     }
 

@@ -55,7 +55,15 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     host.system = Some(if is_mismatch { "" } else { node.machine.actual_system(&record.info.system) }.to_owned());
     host.has_server = state.is_server(&node.name);
     host.schedulability = schedulability(state, &node.name, record);
-    let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
+    let mut reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
+    for standby in state.standby_capacity(&node.name) {
+        reserve = add(reserve, standby.size);
+        for (resource, taken) in &standby.resources {
+            host.resources
+                .entry(resource.clone())
+                .and_modify(|all| *all = all.with_value(all.get().saturating_sub(taken.get())));
+        }
+    }
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
 }

@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{Capacity, RiskLevel, StateVersion};
-use icefield_placement::{Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Schedulability, Solution};
+use icefield_placement::{Assignment, Change, ChangeKind, Demand, Engine, Host, ReplicaId, Schedulability, Solution};
+use icefield_plan::StandbyId;
 use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
 use super::changed_nodes::ChangedNodes;
@@ -15,7 +16,7 @@ use super::objective::objective;
 use super::shared_volumes::{place_groups, shared_pins};
 use crate::State;
 use crate::observe::ForeignPorts;
-use crate::state::{NodeRecord, ServiceRecord, declares_same_nodes};
+use crate::state::{NodeRecord, ServiceRecord, StandbyCapacity, declares_same_nodes};
 
 /// A placement engine that is reused across reconcile passes and updated incrementally.
 ///
@@ -50,6 +51,7 @@ struct NodeInputs {
     risk: Option<RiskLevel>,
     clock_error: Option<icefield_spec::Nanos>,
     reserved: Size,
+    standbys: Vec<StandbyCapacity>,
     has_server: bool,
 }
 
@@ -91,6 +93,7 @@ impl NodeInputs {
             risk: state.avoided_risk_level(node),
             clock_error: record.clock.and_then(|_| state.clock_error(node)),
             reserved: state.reservations.on(node),
+            standbys: state.standby_capacity(node).cloned().collect(),
             has_server: state.is_server(node),
         })
     }
@@ -148,6 +151,49 @@ impl IncrementalPlanner {
             [Change { replica: placed, kind: ChangeKind::Place { to }, .. }] if placed == replica => Some(to.clone()),
             _ => None,
         }
+    }
+
+    /// Returns the node that `replica` would get with `demand`, if `users`, to which it belongs, were gone and the standby `freed` had no
+    /// capacity; `None` if others would have to move. The state must have been solved before, and the engine stays as it was.
+    pub(super) fn place_instead(
+        &mut self,
+        state: &State,
+        users: &BTreeSet<ReplicaId>,
+        replica: &ReplicaId,
+        demand: Demand,
+        freed: Option<StandbyId>,
+    ) -> Option<Name> {
+        let spec = state.spec.as_deref()?;
+        let mut trial = state.clone();
+        let keeper = freed.and_then(|id| spec.fleet_node(trial.standbys.remove(&id)?.node.as_str()));
+        let sync_keeper = |planner: &mut Self, state: &State| {
+            if let Some((node, record)) = keeper.as_ref().and_then(|node| Some((node, state.nodes.get(&node.name)?))) {
+                planner.sync_node(state, node, NodeInputs::of(state, &node.name, record, planner));
+            }
+        };
+        sync_keeper(self, &trial);
+        let services: BTreeSet<&ServiceName> = users.iter().map(|user| &user.service).collect();
+        let records = || services.iter().filter_map(|name| state.services.get_key_value(*name));
+        for (name, record) in records() {
+            let mut demands = self.demands.make(state, &self.wanted, name, &spec.services[name], record);
+            for other in &mut demands {
+                other.indexes.retain(|index| !users.contains(&ReplicaId::new(name.clone(), *index)));
+                other.pins.retain(|index, _| other.indexes.contains(index));
+            }
+            demands.extend((*name == replica.service).then(|| demand.clone()));
+            self.engine.set_service(name.clone(), demands);
+        }
+        users.iter().for_each(|user| self.engine.set_replica(user.clone(), None));
+        let changes = self.engine.solve().changes;
+        users.iter().for_each(|user| self.engine.set_replica(user.clone(), state.placed.get(user).cloned()));
+        records().for_each(|(name, record)| self.set_demands(state, name, record));
+        sync_keeper(self, state);
+        let mut found = None;
+        for change in changes {
+            let ChangeKind::Place { to } = change.kind else { return None };
+            found = found.or((change.replica == *replica).then_some(to.node));
+        }
+        found
     }
 
     /// Returns moves of `replicas` to nodes that have capacity for the memory that their services want. The state must have been solved

@@ -1,4 +1,3 @@
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use icefield_api::{CopyState, DisruptionWait, StoredVolume, VolumeOwner};
@@ -30,8 +29,7 @@ pub(crate) fn check_cutover(
     budget: &mut DisruptionBudget<'_>,
     running: &VolumeMove,
 ) -> Result<(), DisruptionWait> {
-    let users: BTreeSet<ReplicaId> = running.owners.iter().flat_map(|owner| state.placed_replicas(owner)).collect();
-    by_service(users).iter().try_for_each(|replicas| budget.take(replicas))
+    by_service(state.volume_users(&running.owners)).iter().try_for_each(|replicas| budget.take(replicas))
 }
 
 fn step(
@@ -41,7 +39,7 @@ fn step(
     replica: &ReplicaId,
     running: &VolumeMove,
 ) -> Option<VolumeStep> {
-    let VolumeMove { number, to, epochs, cutover, .. } = running;
+    let VolumeMove { number, to, epochs, cutover, standby, is_failover, .. } = running;
     let abort = |reason| Some(VolumeStep::AbortMove { replica: replica.clone(), number: *number, reason });
     if state.nodes.get(to).is_none_or(|record| record.lost) || !state.declares(to.as_str()) {
         return abort(MoveAbort::TargetGone);
@@ -63,14 +61,15 @@ fn step(
     if cutover.is_none() {
         check_cutover(state, budget, running).ok()?;
     }
-    // Something else may have taken the capacity meanwhile.
-    if violated_constraints(state, &running.owner, to).is_some() {
+    // Something else may have taken the capacity meanwhile. After a failover there is no way back, so the replicas wait for it.
+    if !is_failover && violated_constraints(state, &running.owner, to).is_some() {
         return abort(MoveAbort::NoCapacity);
     }
     if cutover.is_none() {
         return Some(VolumeStep::BeginCutover { replica: replica.clone(), number: *number });
     }
-    Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
+    let copied_at = standby.filter(|_| *is_failover).and_then(|id| observed.standby(id)?.1);
+    Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number, copied_at })
 }
 
 /// Returns the constraints that would exclude a replica from node `to` if it moved there with `owner`; `None` if all fit.

@@ -120,7 +120,7 @@ fn new_nodes(solution: &Solution) -> BTreeMap<&ReplicaId, &Name> {
 }
 
 /// Returns the demand of the first replica of `first`, enlarged to that of the whole group.
-fn probe(state: &State, demands: Demands, group: &VolumeGroup, first: &Demand) -> Demand {
+pub(super) fn probe(state: &State, demands: Demands, group: &VolumeGroup, first: &Demand) -> Demand {
     let mut probe =
         Demand { cpu: Cpu::from_millis(0), memory: Bytes::default(), resources: BTreeMap::new(), ..first.clone() };
     probe.indexes.truncate(1);

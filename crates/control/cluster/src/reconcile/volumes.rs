@@ -73,13 +73,17 @@ fn updates(state: &State, seen: &Observations, now: Timestamp) -> Vec<VolumeUpda
         for (id, stored) in unknown.take(VolumeInventory::MAX.saturating_sub(known.len())) {
             let Some(metadata) = &stored.metadata else { continue };
             let owner = owners.get(id).copied().unwrap_or(&metadata.owner);
-            let is_arriving = state
-                .move_of(owner)
-                .is_some_and(|running| running.to == *node && running.epochs.get(id) == Some(&metadata.epoch));
+            let is_arriving = state.move_of(owner).filter(|running| running.to == *node).is_some_and(|running| {
+                running.epochs.get(id).is_some_and(|epoch| *epoch == metadata.epoch || running.standby.is_some())
+            });
             let is_restoring = state.backups.restores.values().any(|restore| restore.snapshots.contains_key(id));
             if !is_arriving && !is_restoring {
                 let found = VolumeRecord::new(*id, node.clone(), metadata.epoch, metadata.key.clone(), Usage::Removing);
-                updates.push(VolumeUpdate::Put(owner.clone(), orphaned(state, owner, found, now)));
+                let mut found = orphaned(state, owner, found, now);
+                if metadata.is_set_aside {
+                    found.usage = Usage::Orphaned { since: now, reason: OrphanReason::FailedOver };
+                }
+                updates.push(VolumeUpdate::Put(owner.clone(), found));
             }
         }
     }

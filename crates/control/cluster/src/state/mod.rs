@@ -69,6 +69,7 @@ pub use services::sizes::{ChosenSizes, SizeChange, SizeGrants};
 pub(crate) use specs::apply::declares_same_nodes;
 pub use specs::closures::CachedClosure;
 pub use specs::history::RetainedSpecs;
+pub(crate) use specs::precondition::format_duration;
 pub use specs::precondition::{ExpectedState, Outdated, ago};
 pub use specs::releases::RetainedReleases;
 pub use truncated_list::TruncatedList;
@@ -76,16 +77,16 @@ pub use trust::{
     Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
     VALIDITY,
 };
-pub(crate) use volumes::VolumeGroup;
 pub(crate) use volumes::backups::{ActivePolicy, BackupRecord, BackupRecords, Restore, target_node};
 pub use volumes::backups::{
     BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, RetentionTask, TaskRecord,
     VolumeToRestore,
 };
 pub use volumes::{
-    MoveAbort, Recovery, StoreCopy, StoreError, Usage, VolumeMove, VolumeMoves, VolumeProblem, VolumeRecord,
-    VolumeSpecError, VolumeStep, VolumeTable, VolumeUpdate,
+    MoveAbort, Outage, Recovery, Standby, StandbyCapacity, Standbys, StoreCopy, StoreError, Usage, VolumeMove,
+    VolumeMoves, VolumeProblem, VolumeRecord, VolumeSpecError, VolumeStep, VolumeTable, VolumeUpdate,
 };
+pub(crate) use volumes::{StandbyGroup, VolumeGroup};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -131,6 +132,9 @@ pub struct State {
     /// The volume moves in progress.
     #[serde(default, skip_serializing_if = "VolumeMoves::is_empty")]
     pub moves: VolumeMoves,
+    /// The standby copies of volumes.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub standbys: Standbys,
     /// The backups of volumes.
     #[serde(default, skip_serializing_if = "BackupTable::is_empty")]
     pub backups: BackupTable,

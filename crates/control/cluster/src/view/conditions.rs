@@ -49,6 +49,7 @@ pub(super) fn conditions(
     all.extend(status.nodes.iter().flat_map(|node| reported_problems(state, node)));
     all.extend(of_services);
     all.extend(state.jobs.keys().flat_map(|job| volume_conditions(state, seen, job)));
+    all.extend(super::standbys::standby_conditions(state, seen));
     all.extend(network::conditions(state));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());

@@ -23,6 +23,7 @@ mod service_status;
 mod sizing;
 mod stack;
 mod stale;
+mod standbys;
 mod status;
 mod volume_changes;
 mod volume_move;

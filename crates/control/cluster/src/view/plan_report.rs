@@ -55,6 +55,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
         advise_on_pin(state, &unplaced.replica, Arc::make_mut(&mut unplaced.reasons).as_mut_slice());
     }
     let mut report = report(declared, moved, &placement, &solution.unplaced);
+    report.warnings = super::standbys::standby_warnings(state, spec, &placement);
     let applied_spec = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: applied_spec, plan: Some(report.hash()), event: state.last_event });
     report
@@ -78,6 +79,7 @@ pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part
         _ => true,
     });
     report.placement.retain(|service, _| is_own(service.as_str()));
+    report.warnings.retain(|service, _| is_own(service.as_str()));
     let hash = report.hash();
     if let Some(basis) = &mut report.basis {
         basis.plan = Some(hash);
@@ -133,6 +135,7 @@ fn report(
         unplaced: unplaced.collect(),
         scaled: Vec::new(),
         sizes: BTreeMap::new(),
+        warnings: BTreeMap::new(),
         basis: None,
     }
 }

@@ -61,6 +61,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
         jobs: job_statuses(state, Some(seen)),
         cluster_backup: state.cluster_backup.as_ref().map(|record| record.status.clone()),
         backups: super::backups::backups_in_use(state),
+        standbys: super::standbys::standbys(state, seen),
         bases: bases(state, seen),
         nodes: nodes(state, seen),
         declared_by: spec.map(|spec| spec.declared_by.clone()).unwrap_or_default(),

@@ -31,6 +31,10 @@ pub(crate) struct Agent {
     pub(crate) node: Node,
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<icefield_api::VolumeCopy>,
+    /// The standbys that it keeps.
+    pub(crate) standbys: Vec<icefield_api::StandbyReport>,
+    /// True while its machine is about to shut down.
+    pub(crate) departing: bool,
     /// The volumes on its disk.
     pub(crate) disk: BTreeMap<VolumeId, StoredVolume>,
     tasks: BTreeMap<BackupTaskId, BackupTaskState>,
@@ -79,6 +83,8 @@ impl Agent {
             newest: None,
             node: Node::new(Durations { warm_up: 300, job: 1_000 }),
             copies: Vec::new(),
+            standbys: Vec::new(),
+            departing: false,
             disk: BTreeMap::new(),
             tasks: BTreeMap::new(),
             system: None,
@@ -196,6 +202,7 @@ impl Agent {
             if std::mem::replace(&mut self.number, *number) != *number {
                 self.node.set_config(config.clone());
             }
+            self.disk.retain(|id, stored| config.removals.get(id).is_none_or(|epoch| stored.epoch() > Some(*epoch)));
             for (replica, PlannedReplica { revision, volumes, .. }) in &config.replicas {
                 let unit = &config.units[revision].unit;
                 for (key, planned) in volumes {
@@ -231,6 +238,8 @@ impl Agent {
             preparing: self.preparing.clone(),
             killed: self.killed.clone(),
             copies: self.copies.clone(),
+            standbys: self.standbys.iter().map(|report| report.clone().at(Timestamp::from_millis(now))).collect(),
+            departing: self.departing,
             inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),
             backups: self
                 .tasks
@@ -253,6 +262,7 @@ fn is_same(one: &Heartbeat, other: &Heartbeat) -> bool {
         for report in &mut heartbeat.replicas {
             report.since = Millis::default();
         }
+        heartbeat.standbys.iter_mut().for_each(|report| report.age = Millis::default());
         heartbeat
     };
     timeless(one) == timeless(other)

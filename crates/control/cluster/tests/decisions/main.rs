@@ -35,6 +35,7 @@ mod shared_volumes;
 mod singletons;
 mod sizes;
 mod spread;
+mod standbys;
 mod stores;
 mod strategies;
 mod system;

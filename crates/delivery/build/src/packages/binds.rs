@@ -94,6 +94,7 @@ pub fn upload(spec: &mut Spec, project: &Path) -> Result<(), CommandError> {
             });
         }
     }
+    spec.spread_standbys();
     check_same_files(spec)
 }
 

@@ -46,6 +46,7 @@ impl ServiceReader<'_, '_> {
         if boolean(backups.as_text()) == Some(false) && self.draft.role == Role::Service {
             self.draft.arguments.set("backup", "False");
         }
+        self.standby();
         for mut item in self.keys.take("volumes").items() {
             let target = paths::join("/", item.take("target").as_text());
             if item.at("type").as_text() == "tmpfs" {
@@ -86,6 +87,24 @@ impl ServiceReader<'_, '_> {
         self.draft.container.group("mounts", "{", &mounts.0, "}");
         self.draft.container.group("tmpfs", "[", &quoted(&tmpfs), "]");
         self.devices();
+    }
+
+    /// Translates `x-icefield.standby`, which is a boolean, or a map with `max_loss`.
+    fn standby(&mut self) {
+        let mut given = self.extension.take("standby");
+        let max_loss = given.take("max_loss");
+        let policy = match (boolean(given.as_text()), max_loss.as_text()) {
+            (Some(false), _) => return,
+            (Some(true), _) => "True".to_owned(),
+            _ if !given.as_text().is_empty() || !given.as_map().is_empty() || matches!(given, Yaml::List(_)) => {
+                return self.note(Blocking, "x-icefield.standby is true, or a map like {max_loss: 1m}");
+            }
+            (None, "") => return,
+            (None, max_loss) => format!("standby(max_loss = {})", quote(max_loss)),
+        };
+        if self.draft.role == Role::Service {
+            self.draft.arguments.set("standby", &policy);
+        }
     }
 
     /// Returns the argument `backup` for a value of `x-icefield.backup`; none for the default.

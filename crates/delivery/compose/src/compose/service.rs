@@ -142,7 +142,7 @@ impl<'a, 'p> ServiceReader<'a, 'p> {
         if !matches!(&self.extension, Yaml::Null) && self.extension != Yaml::Map(Vec::new()) {
             let unread = self.extension.as_map().first().map_or("this value", |(key, _)| key);
             let message = format!(
-                "x-icefield cannot have {unread} here; a service takes routes, publish, secrets, backup and overwrite"
+                "x-icefield cannot have {unread} here; a service takes routes, publish, secrets, backup, standby and overwrite"
             );
             self.note(Severity::Blocking, message);
         }

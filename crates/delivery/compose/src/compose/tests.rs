@@ -90,6 +90,8 @@ fn keys_become_valid_declarations() {
         ("volumes: ['../out:/out', './in:/in']", r#"{"/out": bind("out"), "/in": bind("test/in")}"#),
         ("volumes: ['bind-data:/d:ro,nocopy']", r#"mount("volume-bind-data", read_only = True, seed = False)"#),
         ("volumes: ['n:/n']", r#"nfs("nas", "/x", options = "hard", shared = True)"#),
+        ("volumes: [/a], x-icefield: {standby: {max_loss: 1m}}", r#"standby = standby(max_loss = "1m")"#),
+        ("volumes: [/a], x-icefield: {standby: true}", "standby = True"),
         ("volumes: ['./in:/in'], x-icefield: {backup: false}", r#"bind("in", backup = False)"#),
         ("volumes: ['./in:/in', /a], x-icefield: {backup: {/in: '0 * * * *'}}", r#"backup(schedule = "0 * * * *")"#),
         ("devices: [/dev/fuse]", r#"user = "root""#),
@@ -129,6 +131,7 @@ fn other_keys_get_a_ranked_note() {
         ("cpus: 2, privileged: false, x-own: 1", Changed, "cpus is dropped"),
         ("x-icefield: {route: 80}", Blocking, "cannot have route here"),
         ("x-icefield: {routes: [example.com]}", Blocking, "a route is a port"),
+        ("x-icefield: {standby: 1m}", Blocking, "x-icefield.standby"),
         ("x-icefield: {backup: {/nowhere: false}}", Blocking, "x-icefield.backup"),
         ("labels: [a=b]", Info, "labels is dropped"),
     ] {

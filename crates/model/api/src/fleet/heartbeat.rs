@@ -121,6 +121,13 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
+    /// The standby copies that the node keeps.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
+    )]
+    pub standbys: Vec<crate::StandbyReport>,
     /// The backup tasks of the node's config.
     #[serde(
         default,
@@ -144,6 +151,9 @@ pub struct Heartbeat {
     /// The reason why the agent cannot read its newest node config, such as a field of a later release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreadable_config: Option<Line>,
+    /// True while the machine is about to shut down, and waits for its volumes to switch over to their standbys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub departing: bool,
     /// True in the last heartbeat before the machine shuts down; its replicas have stopped or are about to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
@@ -169,7 +179,7 @@ impl Heartbeat {
     pub const MAX_OOM_KILLED: usize = 64;
     /// The maximum number of replicas with logs that are kept.
     pub const MAX_ARCHIVED_LOGS: usize = 256;
-    /// The maximum number of copies of volumes that are kept.
+    /// The maximum number of copies of volumes, and of standbys, that are kept.
     pub const MAX_COPIES: usize = 256;
     /// The maximum number of reports of backup tasks that are kept.
     pub const MAX_BACKUP_TASKS: usize = 52;
@@ -206,11 +216,13 @@ impl Heartbeat {
             directory: None,
             inventory: None,
             copies: Vec::new(),
+            standbys: Vec::new(),
             backups: Vec::new(),
             log_sinks: Vec::new(),
             clock: None,
             runaway_ppm: None,
             unreadable_config: None,
+            departing: false,
             leaving: false,
             returning: false,
         }

@@ -24,6 +24,9 @@ pub struct NodeInfo {
         deserialize_with = "bounded::first::<_, _, { NodeInfo::MAX_ENTRIES }>"
     )]
     pub tools: Vec<Line>,
+    /// True if its volumes are on btrfs, whose snapshots pause a replica only for a moment.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_snapshots: bool,
     /// The result of a tiny workload for each sandbox driver; empty if the agent tries none, as under `icefield dev`.
     #[serde(
         skip_serializing_if = "BTreeMap::is_empty",

@@ -84,6 +84,8 @@ pub enum ConditionKind {
     VolumeUnavailable,
     /// A volume takes more space than its declared size.
     VolumeSizeExceeded,
+    /// The standby copy of a volume is missing, or older than its `max_loss`.
+    StandbyLagging,
     /// The last backup has failed.
     BackupFailed,
     /// A scheduled backup has not succeeded in time.

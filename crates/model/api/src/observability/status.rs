@@ -53,6 +53,9 @@ pub struct Status {
     /// The backups of each local volume in use, by owner and key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<crate::BackupStatus>,
+    /// The standbys of the local volumes in use, by owner.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<crate::StandbyStatus>,
     /// The backups of the control plane, if it has a target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_backup: Option<crate::ClusterBackupStatus>,

@@ -111,6 +111,10 @@ pub enum OrphanReason {
     RestoreAborted,
     /// Another node has a newer copy.
     Outdated,
+    /// Its standby has taken over after a failure, and may lack its last writes.
+    FailedOver,
+    /// Its standby has taken over with all its writes. It is deleted once there is another standby.
+    SwitchedOver,
     /// A node has reported it, and the cluster has no record of it, as after a restore. It may be the owner's newest data.
     Unrecorded,
 }
@@ -210,6 +214,8 @@ impl fmt::Display for OrphanReason {
             Self::Replaced => "replaced by a restore",
             Self::RestoreAborted => "written by an aborted restore",
             Self::Outdated => "another node has a newer copy",
+            Self::FailedOver => "its standby has taken over, without the last writes",
+            Self::SwitchedOver => "its standby has taken over; kept until there is another",
             Self::Unrecorded => "found on the node, unknown to the cluster",
         })
     }

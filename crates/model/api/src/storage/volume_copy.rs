@@ -54,6 +54,9 @@ pub enum CopyFailure {
     /// The disk has another copy of the volume, which only an operator may delete.
     #[error("the target node has an older copy; delete it with `icefield volume remove`")]
     Exists,
+    /// A failover has found no copy to use.
+    #[error("the standby has no complete copy of these volumes")]
+    NoCopy,
     /// A file could not be written.
     #[error("cannot write a file on the target node; see its agent log")]
     Unwritable,

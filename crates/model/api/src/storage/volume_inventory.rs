@@ -81,6 +81,9 @@ pub struct VolumeMetadata {
     /// True if the data has been on a file system of its own. Without that, the directory is an empty mount point.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_mount: bool,
+    /// True if it is an orphan that has got a new ID, to make room for a standby of the same volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_set_aside: bool,
 }
 
 /// The reason why a node's disk does not have the planned copy of a volume.
@@ -140,7 +143,7 @@ impl StoredVolume {
 impl VolumeMetadata {
     /// Creates the metadata of a copy that is an ordinary directory, and has not been sent anywhere.
     pub const fn new(id: VolumeId, epoch: Epoch, owner: VolumeOwner, key: Name) -> Self {
-        Self { id, epoch, owner, key, sent_to: None, needs_mount: false }
+        Self { id, epoch, owner, key, sent_to: None, needs_mount: false, is_set_aside: false }
     }
 
     /// Returns the metadata that an agent must write for a volume of its plan; `None` if it must leave the disk as it is.

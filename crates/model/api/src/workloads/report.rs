@@ -24,6 +24,9 @@ pub struct PlanReport {
     /// The sizes that the cluster chooses, and the declared ones that are far from the measured usage.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<ServiceName, crate::Sizing>,
+    /// The promises of the changed services that the cluster may not keep.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<ServiceName, Vec<String>>,
     /// The basis of the plan, to send with the apply; absent without a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<PlanBasis>,

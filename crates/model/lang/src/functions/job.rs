@@ -2,7 +2,7 @@ use icefield_spec::{Dependency, Job, Schedule, ServiceName};
 
 use super::rule::rules;
 use super::unit::unit;
-use super::volume::{VolumeSettings, reject_name};
+use super::volume::{VolumeSettings, reject_setting};
 use super::{Function, Outcome, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -113,10 +113,15 @@ pub(crate) static CRON: Function = Function {
 };
 
 fn job(call: &mut Call<'_, '_>) -> Job {
-    let (unit, VolumeSettings { named, backups }) = unit(call);
+    let (unit, VolumeSettings { named, backups, standbys }) = unit(call);
     if let Some(named) = named.first() {
         let message = format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
-        reject_name(call, message, "remove the name".to_owned());
+        reject_setting(call, message, "remove the name".to_owned());
+    }
+    // A shared volume gets its standby through the services that use it.
+    if let Some(key) = unit.own_volumes().find(|key| standbys.contains_key(*key)) {
+        let message = format!("the volumes of a job never move, so {:?} cannot have a standby", key.as_str());
+        reject_setting(call, message, "use backup = True".to_owned());
     }
     Job {
         namespace: steering::namespace(call),

@@ -3,7 +3,7 @@ use icefield_spec::{Autoscale, Health, Name, Route, Service, Unit, Update};
 use super::route::service_route;
 use super::rule::rules;
 use super::unit::unit;
-use super::volume::{VolumeSettings, named_volume};
+use super::volume::{STANDBY_PARAMETER, VolumeSettings, named_volume, standby};
 use super::{Function, Outcome, network, objective, rule, steering, unit};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -57,6 +57,7 @@ pub(crate) static SERVICE: Function = Function {
                 "True",
                 "False to leave its volumes out of the cluster's backups, including those of its image, unless they declare a backup.",
             ),
+            STANDBY_PARAMETER,
             network::ALIASES,
             network::HEADLESS,
             network::ROUTE_UNREADY,
@@ -158,7 +159,7 @@ pub(crate) static SERVICE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (mut unit, VolumeSettings { named, backups }) = unit(call);
+        let (mut unit, VolumeSettings { named, backups, standbys }) = unit(call);
         let daemon = call.field_or("daemon", false, |arg| arg.flag());
         let update = update_strategy(call, &unit);
         let (replicas, autoscale) = replicas(call, daemon);
@@ -178,6 +179,7 @@ pub(crate) static SERVICE: Function = Function {
             after: steering::dependencies(call),
             backups,
             skips_backups: !call.field_or("backup", true, |arg| arg.flag()),
+            standby: standbys.into_values().chain(standby(call)).reduce(icefield_spec::StandbyPolicy::and),
             named_volume: named_volume(call, named),
             metrics: objective::metrics(call),
             deadline: call.field("deadline", |arg| arg.millis()),

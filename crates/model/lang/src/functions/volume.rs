@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{BackupPolicy, Name, NamedVolume, Store, Volume, VolumeSource};
+use icefield_spec::{BackupPolicy, Name, NamedVolume, StandbyPolicy, Store, Volume, VolumeSource};
 
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -16,6 +16,45 @@ pub(super) const BACKUP: ParameterDoc = optional(
     "True for daily backups, a backup() with a schedule, retention and target, or False. By default, there are daily backups once the \
      cluster has a target.",
 );
+
+pub(super) const STANDBY_PARAMETER: ParameterDoc = optional(
+    "standby",
+    "standby(max_loss = \"1m\")",
+    "False",
+    "A standby(), or True for one without max_loss. It covers all local volumes of the service, and of those that share them.",
+);
+
+pub(crate) static STANDBY: Function = Function {
+    doc: FunctionDoc {
+        name: "standby",
+        summary: "A copy of a replica's volumes on another node. It takes over without loss when the replica's node is drained or \
+         rebooted, and with the last copy when that node dies. The service becomes a singleton.",
+        parameters: &[optional(
+            "max_loss",
+            "\"1m\"",
+            "None",
+            "The time of writes that a failover may lose, at least 15s. If more would be lost, or without it, the service waits for \
+             your decision.",
+        )],
+        example: "volumes = {\"data\": volume(standby = standby(max_loss = \"1m\"))}",
+    },
+    call: |call| {
+        let policy = StandbyPolicy { max_loss: call.field("max_loss", |arg| arg.millis()) };
+        Outcome::component(call.if_valid(Some(Component::Standby(policy))))
+    },
+};
+
+/// Reads the argument `standby`.
+pub(super) fn standby(call: &mut Call<'_, '_>) -> Option<StandbyPolicy> {
+    let policy = call.field("standby", |arg| match arg.value().unpack_bool() {
+        Some(is_on) => Some(is_on.then(StandbyPolicy::default)),
+        None => arg.component("True, False or a call like standby(max_loss = \"1m\")", |component| match component {
+            Component::Standby(policy) => Some(Some(policy)),
+            _ => None,
+        }),
+    });
+    policy.flatten()
+}
 
 pub(crate) static VOLUME: Function = Function {
     doc: FunctionDoc {
@@ -42,6 +81,7 @@ pub(crate) static VOLUME: Function = Function {
                 "All replicas and jobs of the namespace that give this name use one volume, and run on its node.",
             ),
             BACKUP,
+            STANDBY_PARAMETER,
         ],
         example: "volumes = {\"data\": volume(size = \"10GiB\")}",
     },
@@ -51,7 +91,8 @@ pub(crate) static VOLUME: Function = Function {
         let shared = call.field("shared", |arg| arg.name());
         let volume = Volume { size, shared, ..Volume::default() };
         let backup = super::backup::policy(call);
-        Outcome::component(call.broken.is_empty().then_some(Component::Volume(DeclaredVolume { volume, name, backup })))
+        let declared = DeclaredVolume { volume, name, backup, standby: standby(call) };
+        Outcome::component(call.broken.is_empty().then_some(Component::Volume(declared)))
     },
 };
 
@@ -159,6 +200,7 @@ pub(super) struct Volumes {
 pub(super) struct VolumeSettings {
     pub(super) named: Vec<NamedVolume>,
     pub(super) backups: BTreeMap<Name, Option<BackupPolicy>>,
+    pub(super) standbys: BTreeMap<Name, StandbyPolicy>,
 }
 
 /// Reads the argument `volumes`.
@@ -168,7 +210,8 @@ pub(super) fn volumes(arg: &Arg<'_, '_>) -> Option<Volumes> {
         name.zip(volume(value))
     })?;
     let mut read = Volumes::default();
-    for (_, (key, DeclaredVolume { volume, name, backup })) in entries {
+    for (_, (key, DeclaredVolume { volume, name, backup, standby })) in entries {
+        read.settings.standbys.extend(standby.map(|policy| (key.clone(), policy)));
         read.settings.named.extend(name.map(|name| NamedVolume { volume: key.clone(), name }));
         read.settings.backups.extend(backup.map(|policy| (key.clone(), policy.map(|policy| *policy))));
         read.volumes.insert(key, volume);
@@ -184,13 +227,13 @@ pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Opti
         let message = format!("the volumes of a replica stay together, so {:?} needs no name", second.volume.as_str());
         let help =
             format!("remove this volume's name; it moves together with the named volume {:?}", first.volume.as_str());
-        reject_name(call, message, help);
+        reject_setting(call, message, help);
     }
     first
 }
 
-/// Reports that a volume cannot have a name.
-pub(super) fn reject_name(call: &Call<'_, '_>, message: String, help: String) {
+/// Reports that a volume cannot have one of its settings.
+pub(super) fn reject_setting(call: &Call<'_, '_>, message: String, help: String) {
     call.session.report(Report::new(call.location(call.step("volumes")), message).help(help));
 }
 

@@ -23,6 +23,12 @@ impl Timestamp {
         Self(millis)
     }
 
+    /// Formats it to the second: `2027-01-02 10:21:27 UTC`.
+    pub fn utc(self) -> String {
+        let time = jiff::Timestamp::from_millisecond(self.0.cast_signed()).unwrap_or_default();
+        time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
+    }
+
     /// Returns the milliseconds since the Unix epoch.
     pub const fn millis(self) -> u64 {
         self.0

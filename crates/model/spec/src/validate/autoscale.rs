@@ -32,7 +32,10 @@ impl Check<'_> {
             self.report(&at, format!("max is {max}, but must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
         let is_stateful = service.unit.own_volumes().next().is_some();
-        if service.daemon || service.unit.is_singleton() || is_stateful && *max > 1 {
+        if service.standby.is_some() {
+            self.report(&at, "a service that has a standby, or shares a volume with one, cannot be autoscaled").help =
+                Some("set a fixed replica count".into());
+        } else if service.daemon || service.unit.is_singleton() || is_stateful && *max > 1 {
             self.report(&at, "daemons, singletons and stateful services cannot be autoscaled horizontally").help =
                 Some("set a fixed replica count; one with local volumes may also have auto(min = 0, max = 1)".into());
         }

@@ -28,6 +28,7 @@ impl<'a> Check<'a> {
         }
         self.exclusive_volumes(&path, service);
         self.store(&path, service);
+        self.standby(&path, service);
         self.backups(name, &service.unit, &service.backups);
         self.dependencies(&path, &service.after);
         self.rules(&path, service);

@@ -51,6 +51,8 @@ impl Check<'_> {
             Some("a daemon already runs on every eligible node".to_owned())
         } else if service.unit.volumes.values().any(|volume| volume.shared.is_none()) {
             Some("volumes are per replica, so a surge replica would start with empty ones".to_owned())
+        } else if service.standby.is_some() {
+            Some("a service that has a standby, or shares a volume with one, is a singleton".to_owned())
         } else if service.unit.singleton {
             Some("a singleton must stop before its replacement starts".to_owned())
         } else {

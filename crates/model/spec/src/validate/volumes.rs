@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::Check;
 use super::totals::volumes;
-use crate::{Amount, Bytes, Name, NamedVolume, Service, Store, Unit, Volume, VolumeSource};
+use crate::{Amount, Bytes, Name, NamedVolume, Run, Service, StandbyPolicy, Store, Unit, Volume, VolumeSource};
 
 /// The smallest size of a volume. Below it, the unit was probably omitted.
 const MIN_SIZE: Bytes = Bytes::new(4096);
@@ -124,6 +124,29 @@ impl Check<'_> {
             self.report(format!("{path}.replicas"), message).help =
                 Some("if its program supports that count, change `replicas` in the file".into());
         }
+    }
+
+    /// Reports a standby that could never take over.
+    pub(super) fn standby(&mut self, path: &str, service: &Service) {
+        let Some(policy) = service.standby else { return };
+        let unit = &service.unit;
+        let least = self.spec.failure_detection_time() + StandbyPolicy::MIN_AGE;
+        let (message, help) = if service.daemon {
+            ("the replicas of a daemon never move, so it cannot have a standby".into(), "remove standby")
+        } else if unit.store.as_ref().is_some_and(Store::is_replicated) {
+            ("the replicas of this store copy the data themselves".into(), "remove standby")
+        // The volumes of an image, and those of binds, are added when the file is applied.
+        } else if !unit.is_pinned() && !matches!(unit.run, Run::Container(_)) {
+            ("a standby copies local volumes, and this service has none".into(), "add a volume(), or remove standby")
+        } else if !unit.singleton {
+            ("a service with a standby must be a singleton".into(), "set singleton")
+        } else if policy.max_lag() < least {
+            let message = format!("max_loss must be at least {least}, which includes the time to detect a failure");
+            (message, "raise it, or use standby = True to decide each failover yourself")
+        } else {
+            return;
+        };
+        self.report(format!("{path}.standby"), message).help = Some(help.into());
     }
 
     /// Reports duplicate volume names within a namespace, and names on non-local volumes.

@@ -12,6 +12,7 @@ pub(crate) mod restart_policy;
 pub(crate) mod schedule;
 pub(crate) mod secret_variable;
 pub(crate) mod service;
+pub(crate) mod standby;
 pub(crate) mod stop;
 pub(crate) mod store;
 pub(crate) mod unit;

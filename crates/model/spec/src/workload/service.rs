@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allow, Autoscale, BackupPolicy, Dependency, Gateway, MetricsEndpoint, Millis, Name, NamedVolume, Objective,
-    Revision, Route, Rules, SecretName, ServiceDns, ServiceName, Unit, Update,
+    Revision, Route, Rules, SecretName, ServiceDns, ServiceName, StandbyPolicy, Unit, Update,
 };
 
 /// A long-running, replicated workload.
@@ -49,6 +49,9 @@ pub struct Service {
     /// True if the volumes that are not in `backups` get no backups, even if the cluster has a target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_backups: bool,
+    /// The standby copy of each replica's local volumes. The unit must be a singleton.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyPolicy>,
     /// A stable name for the local volumes. Whichever service declares it gets the data, so services can be renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named_volume: Option<NamedVolume>,
@@ -100,6 +103,7 @@ impl Service {
             generated_secrets: BTreeSet::new(),
             backups: BTreeMap::new(),
             skips_backups: false,
+            standby: None,
             named_volume: None,
             metrics: None,
             deadline: None,

@@ -18,6 +18,7 @@ use crate::network::NetworkStatus;
 use crate::replica::TaggedRunEvent;
 use crate::servers::{AckedHeartbeat, Offered};
 use crate::volumes::Scan;
+use crate::volumes::standby::KeeperReport;
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(super) enum AgentEvent {
@@ -39,6 +40,8 @@ pub(super) enum AgentEvent {
     VolumesScanned(io::Result<Scan>),
     /// The copy of a volume from another node has progressed.
     VolumeCopied(VolumeCopy),
+    /// A standby on this node has a new copy, has failed, or has become volumes.
+    StandbyChanged(KeeperReport),
     /// A backup task has progressed or finished.
     BackupProgressed(BackupReport),
     /// A closure fetch has succeeded or failed.
@@ -114,6 +117,10 @@ impl AgentLoop {
             AgentEvent::VolumesScanned(scan) => self.on_volumes_scanned(scan),
             AgentEvent::VolumeCopied(copy) => {
                 self.copies.record(copy);
+                self.volume_scans.request();
+            }
+            AgentEvent::StandbyChanged(report) => {
+                self.standby_keepers.record(report);
                 self.volume_scans.request();
             }
             AgentEvent::BackupProgressed(report) => {

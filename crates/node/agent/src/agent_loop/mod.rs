@@ -24,6 +24,7 @@ mod volumes;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use icefield_agent_core::{Action, InitialState, Moment, NodeState, NodeTarget, decide};
 use icefield_cgroup::Cgroups;
@@ -70,6 +71,7 @@ use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AckedHeartbeat;
 use crate::shutdown::{Shutdown, is_host_shutting_down};
+use crate::volumes::standby::{StandbyKeepers, StandbySources};
 use crate::volumes::{Copies, VolumeHolds, VolumeStore};
 
 /// The agent's main loop.
@@ -101,6 +103,8 @@ pub(crate) struct AgentLoop {
     teams: Teams,
     volume_scans: VolumeScans,
     copies: Copies,
+    standby_keepers: StandbyKeepers,
+    standby_sources: StandbySources,
     capturer: Capturer,
     dump_loads: DumpLoads,
     node_target: NodeTargetServer,
@@ -111,6 +115,8 @@ pub(crate) struct AgentLoop {
     discovery: Option<Discovery>,
     tasks: Tasks,
     events: mpsc::UnboundedReceiver<AgentEvent>,
+    /// The time when it was told to stop for good. Its volumes switch over to their standbys first.
+    departing_since: Option<Moment>,
     stopping: bool,
     monotonic_epoch: Instant,
     /// The agent's start time.
@@ -141,10 +147,11 @@ impl AgentLoop {
         let store = VolumeStore::new(launcher.dirs.clone());
         let holds = VolumeHolds::new(store.clone(), Outbox::new(&sender, |()| AgentEvent::VolumesChanged));
         let gate = VolumeGate::default();
+        let capturer = Capturer::new(store.clone(), config.shim_command.clone(), gate.clone());
         Self {
             generation,
             state: NodeState::new(config.timings.clone()),
-            runs: Runs::new(&config, gate.clone()),
+            runs: Runs::new(&config, gate),
             driver_results: DriverResults::initial(&launcher.drivers, config.checks_drivers),
             requirements: Requirements::new(&launcher.dirs),
             renderer: Renderer::new(config.templates.clone()),
@@ -163,7 +170,13 @@ impl AgentLoop {
             resolv_conf_problem: None,
             volume_scans: VolumeScans::new(&store),
             teams: Teams::default(),
-            capturer: Capturer::new(store.clone(), config.shim_command.clone(), gate),
+            standby_keepers: StandbyKeepers::new(
+                store.clone(),
+                config.security.clone(),
+                Outbox::new(&sender, AgentEvent::StandbyChanged),
+            ),
+            standby_sources: StandbySources::new(holds.clone(), capturer.clone()),
+            capturer,
             dump_loads: DumpLoads::new(holds.clone(), config.shim_command.clone()),
             node_target: NodeTargetServer::new(&launcher.dirs),
             holds,
@@ -174,6 +187,7 @@ impl AgentLoop {
             discovery: Some(discovery),
             tasks: Tasks::new(sender),
             events,
+            departing_since: None,
             stopping: false,
             monotonic_epoch: Instant::now(),
             started: unix_time(),
@@ -249,10 +263,10 @@ impl AgentLoop {
                     None => self.on_event(event, link),
                 },
                 () = self.system.changed() => {}
-                how = &mut shutdown, if !self.stopping => match how {
-                    Ok(Shutdown::Stop) => self.stopping = true,
+                how = &mut shutdown, if self.departing_since.is_none() => match how {
+                    Ok(Shutdown::Stop) => self.departing_since = Some(self.now()),
                     // systemd would stop the replicas last, after the network is already down.
-                    Ok(Shutdown::Leave) if is_host_shutting_down().await => self.stopping = true,
+                    Ok(Shutdown::Leave) if is_host_shutting_down().await => self.departing_since = Some(self.now()),
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
                     // The `Agent` was dropped without a shutdown.
                     Err(_) => return None,
@@ -269,6 +283,7 @@ impl AgentLoop {
             }
             self.scan_volumes();
             let now = self.now();
+            self.stopping |= self.departure().is_some_and(|due| due <= now);
             if self.requirements.next_gc.take_if(|due| *due <= now).is_some() {
                 self.release_closures();
             }
@@ -281,6 +296,20 @@ impl AgentLoop {
             self.publish_state(link);
         }
         Some(Shutdown::Stop)
+    }
+
+    /// Returns the time at which a departing agent stops its replicas, unless it does so already.
+    fn departure(&self) -> Option<Moment> {
+        /// The time for the leader to begin the switchovers. It covers an election, since this machine may have been the leader.
+        const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+        /// The time for all of them. systemd kills the agent after 90 s.
+        const TIMEOUT: Duration = Duration::from_secs(60);
+        let patience = match self.standby_sources.is_switching_over() {
+            None => Duration::ZERO,
+            Some(false) => BEGIN_TIMEOUT,
+            Some(true) => TIMEOUT,
+        };
+        self.departing_since.filter(|_| !self.stopping).map(|since| since + patience)
     }
 
     fn on_heartbeat_acked(&mut self, AckedHeartbeat { reply, sent }: AckedHeartbeat, link: &ServerLink) {
@@ -315,6 +344,8 @@ impl AgentLoop {
         self.sync_floating_ips();
         if let Some(node_config) = self.generation.node_config() {
             self.copies.sync(&node_config.fetches);
+            self.standby_keepers.sync(node_config);
+            self.standby_sources.sync(node_config);
             self.backups.sync(&node_config.backups.tasks);
             self.node_target.set_grants(&node_config.backups.grants);
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
@@ -369,6 +400,7 @@ impl AgentLoop {
             self.volume_scans.next(),
             self.floating_ips.next_sync,
             self.requirements.next_gc,
+            self.departure(),
         ];
         times.into_iter().flatten().min()
     }

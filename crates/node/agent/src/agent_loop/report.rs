@@ -71,7 +71,9 @@ impl AgentLoop {
             demand: self.demand.clone(),
             inventory: self.inventory(),
             backups: self.backups.report(),
-            copies: self.copies.report(),
+            copies: self.copies.report().into_iter().chain(self.standby_keepers.copies()).collect(),
+            standbys: self.standby_keepers.reports(),
+            departing: self.departing_since.is_some(),
             log_sinks: self.log_sinks.failures(),
         });
     }

@@ -223,6 +223,7 @@ impl AgentLoop {
             session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(dirs.clone(), self.config.node.clone());
         let peers = volumes::routes::peer_routes(self.holds.clone()).merge(self.node_target.peer_routes());
+        let peers = peers.merge(self.standby_sources.peer_routes());
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::server_routes(self.holds.clone()));
         let router = router.merge(self.node_target.server_routes());

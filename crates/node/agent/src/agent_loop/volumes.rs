@@ -61,9 +61,14 @@ impl AgentLoop {
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
         let desired = self.generation.node_config().map(desired_volumes).unwrap_or_default();
+        let removals = self.generation.node_config().map(|config| config.removals.clone()).unwrap_or_default();
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
-            let scan = spawn_blocking(move || store.sync(&desired)).await;
+            let scan = spawn_blocking(move || {
+                store.remove_orphans(&removals);
+                store.sync(&desired)
+            });
+            let scan = scan.await;
             AgentEvent::VolumesScanned(scan.map_err(io::Error::other).flatten())
         });
     }

@@ -42,6 +42,8 @@ pub(crate) struct Report {
     pub(crate) inventory: Option<VolumeInventory>,
     pub(crate) backups: Vec<BackupReport>,
     pub(crate) copies: Vec<VolumeCopy>,
+    pub(crate) standbys: Vec<icefield_api::StandbyReport>,
+    pub(crate) departing: bool,
     pub(crate) log_sinks: Vec<LogSinkFailure>,
 }
 
@@ -319,6 +321,8 @@ impl Heartbeats {
             inventory: report.inventory.clone(),
             backups: report.backups.clone(),
             copies: report.copies.clone(),
+            standbys: report.standbys.iter().map(|one| one.clone().at(icefield_runtime::time::unix_time())).collect(),
+            departing: report.departing,
             log_sinks: report.log_sinks.clone(),
             disk,
             boot: self.boot.clone(),

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use icefield_archive::reflink_tree;
-use icefield_fs::untrusted::remove_tree;
+use icefield_fs::untrusted::{Handle, remove_tree};
 use rustix::fs::statfs;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
@@ -28,12 +28,28 @@ struct SubvolumeArguments {
     name: [u8; 4088],
 }
 
-fn is_on_btrfs(path: &Path) -> bool {
+pub(crate) fn is_on_btrfs(path: &Path) -> bool {
     statfs(path).is_ok_and(|disk| disk.f_type as u32 == SUPER_MAGIC)
 }
 
-pub(crate) fn is_subvolume(path: &Path) -> bool {
+fn is_subvolume(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|root| root.ino() == SUBVOLUME_INODE) && is_on_btrfs(path)
+}
+
+/// Returns true if a snapshot of `directory` would have all its files. `check` is called for each, and cancels with an error.
+pub(crate) fn can_snapshot(directory: &Path, check: &dyn Fn() -> io::Result<()>) -> io::Result<bool> {
+    if !is_subvolume(directory) {
+        return Ok(false);
+    }
+    // Any user can create a nested subvolume, which would be empty in the snapshot.
+    let root = Handle::open(directory)?;
+    for entry in root.walk()? {
+        check()?;
+        if entry?.1.metadata().dev() != root.metadata().dev() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Creates a subvolume that only its owner can enter. It fails on other file systems.
@@ -47,14 +63,15 @@ pub(crate) fn snapshot(source: &Path, target: &Path) -> io::Result<()> {
     request::<SNAP_CREATE>(target, Some(&File::open(source)?))
 }
 
-/// Deletes a subvolume with all its files at once. It usually needs root.
-pub(crate) fn delete_subvolume(path: &Path) -> io::Result<()> {
-    request::<SNAP_DESTROY>(path, None)
+/// Deletes a directory that may be a subvolume. With root, that goes at once.
+pub(crate) fn delete_tree(path: &Path) -> io::Result<()> {
+    request::<SNAP_DESTROY>(path, None).or_else(|_| remove_tree(path))
 }
 
 /// Turns a directory that nothing uses yet into a subvolume, if possible. This is not atomic: it is meant for staging directories.
 pub(super) fn convert_to_subvolume(directory: &Path) -> io::Result<()> {
     let subvolume = directory.with_extension("subvolume");
+    remove_tree(&subvolume)?;
     if is_subvolume(directory) || create_subvolume(&subvolume).is_err() {
         return Ok(());
     }

@@ -26,7 +26,7 @@ use super::space::{SpaceLimitedReader, available_space};
 use crate::Security;
 
 /// The time for which the source node may be unreachable. After it, the move is aborted and the replica continues there.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for the response head, and between two records. The source sums the sizes of all files, and flushes its disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between two attempts.
@@ -130,18 +130,22 @@ async fn attempt(
         receive(far, &staged, total, report)?;
         store.add_copy(&staged, &metadata).map_err(write_failure)
     });
-    let (pumped, received) = tokio::join!(pump(body, near), receiving);
+    let (pumped, received) = tokio::join!(pump(body, near, RESPONSE_TIMEOUT), receiving);
     match (pumped, received.map_err(|error| FailedAttempt::Interrupted(error.to_string()))?) {
         (Err(cause), Err(FailedAttempt::Interrupted(_))) => Err(FailedAttempt::Interrupted(cause.to_string())),
         (_, received) => received,
     }
 }
 
-/// Forwards everything from `from`.
-async fn pump(mut from: impl AsyncRead + Unpin, mut to: impl tokio::io::AsyncWrite + Unpin) -> io::Result<()> {
+/// Forwards everything from `from`, unless it sends nothing for the time `limit`.
+pub(super) async fn pump(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl tokio::io::AsyncWrite + Unpin,
+    limit: Duration,
+) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
-        let read = timeout(RESPONSE_TIMEOUT, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let read = timeout(limit, from.read(&mut buffer)).await.map_err(|_| io::ErrorKind::TimedOut)??;
         // If the reader has stopped, it reports why.
         if read == 0 || to.write_all(&buffer[..read]).await.is_err() {
             return Ok(());
@@ -168,7 +172,7 @@ fn receive(stream: impl io::Read, staged: &Path, total: u64, report: impl Fn(Cop
     let directory = File::open(staged).map_err(write_failure)?;
     let sync = || syncfs(&directory).map_err(|error| write_failure(error.into()));
     let mut receiver = MirrorReceiver::new(staged).map_err(write_failure)?;
-    let mut records = RecordReader::new(SpaceLimitedReader::new(stream, staged));
+    let mut records = RecordReader::new(io::BufReader::new(SpaceLimitedReader::new(stream, staged)));
     let mut copied = 0;
     let mut synced = 0;
     let mut has_caught_up = false;

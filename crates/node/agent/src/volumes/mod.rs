@@ -14,6 +14,7 @@ pub(crate) mod routes;
 mod send;
 mod sharing;
 mod space;
+pub(crate) mod standby;
 mod storage_tools;
 mod store;
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_api::{StoredVolume, VolumeInventory, VolumeMetadata, VolumeOwner};
-use icefield_plan::{PlannedVolume, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, PlannedVolume, VolumeId, VolumeSend};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, VolumeDir};
 use icefield_spec::Name;
@@ -125,6 +125,37 @@ impl VolumeStore {
         sync_directory(&self.dirs.volumes())
     }
 
+    /// Gives an orphaned copy of the volume `id` another ID, if there is one, to make room for a copy with `epoch`.
+    ///
+    /// # Errors
+    /// The copy is not older than that, or the disk cannot be written.
+    pub(crate) fn set_aside(&self, id: VolumeId, epoch: Epoch) -> io::Result<()> {
+        let _changes = self.lock();
+        let volume = self.dirs.volume(id);
+        if !volume.root().try_exists()? {
+            return Ok(());
+        }
+        let metadata = record::read_or_warn::<VolumeMetadata>(&volume.metadata()).filter(|own| own.epoch < epoch);
+        let metadata = metadata.ok_or_else(|| io::Error::other(format!("this node has another copy of {id}")))?;
+        // The metadata comes first, and the new ID does not depend on it, so that this can be repeated after a crash.
+        let aside = VolumeId::derive(&(id, metadata.epoch));
+        write_metadata(&volume, &VolumeMetadata { id: aside, sent_to: None, is_set_aside: true, ..metadata })?;
+        fs::rename(volume.root(), self.dirs.volume(aside).root())?;
+        sync_directory(&self.dirs.volumes())
+    }
+
+    /// Deletes the copies that have at most these epochs.
+    pub(crate) fn remove_orphans(&self, removals: &BTreeMap<VolumeId, Epoch>) {
+        let _changes = self.lock();
+        for (id, epoch) in removals {
+            if self.inspect(*id).and_then(|stored| stored.epoch()).is_some_and(|stored| stored <= *epoch)
+                && let Err(error) = super::removal::remove(&self.dirs, *id)
+            {
+                tracing::warn!(volume = %id, %error, throttled = true, "cannot remove a volume");
+            }
+        }
+    }
+
     /// Replaces the data of `volumes` by the subdirectories of `staged` that are named by their keys. A volume without one becomes
     /// empty. After a crash, either none is replaced or the next [`Self::sync`] replaces the rest.
     ///
@@ -217,7 +248,7 @@ fn sync_directory(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use icefield_api::VolumeFault;
-    use icefield_plan::{Epoch, Preparation};
+    use icefield_plan::Preparation;
     use tempfile::TempDir;
 
     use super::*;

@@ -231,6 +231,11 @@ impl DataDir {
         self.volumes().join(".incomplete")
     }
 
+    /// Returns the directory with the standby copies of other nodes' volumes.
+    pub fn standbys(&self) -> PathBuf {
+        self.volumes().join(".standbys")
+    }
+
     /// Returns the directory for volumes that are being removed.
     pub fn removed_volumes(&self) -> PathBuf {
         self.volumes().join(".removed")

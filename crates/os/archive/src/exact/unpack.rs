@@ -205,7 +205,7 @@ impl Unpacker<'_> {
         if let Some(contents) = self.contents
             && kind == EntryType::Regular
         {
-            return move_content(contents, entry, records, target).map(|()| 0);
+            return link_content(contents, entry, records, target).map(|()| 0);
         }
         let size = entry.size();
         let modified_at = modified_at(entry, records)?;
@@ -278,12 +278,12 @@ impl Unpacker<'_> {
     }
 }
 
-/// Moves the file that an entry refers to from `contents` to `target`, and gives it the entry's metadata.
-fn move_content(contents: &Path, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<()> {
+/// Links the file that an entry refers to from `contents` to `target`, and gives it the entry's metadata.
+fn link_content(contents: &Path, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<()> {
     let record = records.iter().find(|(key, _)| key == CONTENT_KEY.as_bytes());
     let number = record.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<u64>().ok());
     let number = number.ok_or_else(|| io::Error::other("the entry names no content"))?;
-    fs::rename(contents.join(number.to_string()), target)?;
+    fs::hard_link(contents.join(number.to_string()), target)?;
     write_attributes(target, records)?;
     set_owner(entry, target)?;
     fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o1777))?;

@@ -6,6 +6,9 @@
 //!
 //! A [`MirrorSender`] produces [`MirrorRecord`]s, and a [`MirrorReceiver`] applies them. Between machines they pass through a
 //! [`RecordWriter`] and a [`RecordReader`]. [`Mirror`] connects the two ends directly.
+//!
+//! A copy can also be kept up to date, with one final pass after another. A new sender then begins with the receiver's
+//! [inventory](MirrorReceiver::inventory), so that neither end has to remember the other.
 
 mod receiver;
 mod record;
@@ -14,8 +17,12 @@ mod stamp;
 #[cfg(test)]
 mod tests;
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
+
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 
 pub use receiver::MirrorReceiver;
 pub use record::{MirrorRecord, RecordReader, RecordWriter};
@@ -24,11 +31,17 @@ pub use sender::MirrorSender;
 /// The unit in which contents are compared and copied, in bytes.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// The number of the file with the listing: an exact archive whose regular files refer to numbered files.
+/// The number of the file with the listing: an exact archive, compressed with zstd, whose regular files refer to numbered files.
 const LISTING: u64 = 0;
 
 /// The name of the finished copy in the staging directory.
 const ROOT_NAME: &str = "data";
+
+/// The first half of a block's BLAKE3 hash.
+type BlockHash = [u8; 16];
+
+/// The consumer of records.
+type Sink<'a> = dyn FnMut(MirrorRecord<'_>) -> io::Result<()> + 'a;
 
 /// An incremental copy on the same machine. All methods block.
 ///
@@ -82,5 +95,20 @@ fn deliver(
     match record {
         MirrorRecord::Progress { read } => check(read),
         record => receiver.apply(record),
+    }
+}
+
+fn hash_block(data: &[u8]) -> BlockHash {
+    let mut hash = BlockHash::default();
+    blake3::Hasher::new().update(data).finalize_xof().fill(&mut hash);
+    hash
+}
+
+/// Returns the offset of the first block from `position` on that is not a hole.
+fn next_data_block(file: &File, position: u64) -> io::Result<Option<u64>> {
+    match seek(file, SeekFrom::Data(position)) {
+        Ok(offset) => Ok(Some((offset - offset % BLOCK_BYTES).max(position))),
+        Err(Errno::NXIO) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use icefield_fs::untrusted::remove_tree;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{LISTING, MirrorRecord, ROOT_NAME};
+use super::{BLOCK_BYTES, LISTING, MirrorRecord, ROOT_NAME, Sink, hash_block, next_data_block};
 use crate::exact::{ExactUnpackError, unpack_with_contents};
 
 /// The receiving end of an incremental copy. Whatever the records say, it writes only to its staging directory.
@@ -20,17 +20,40 @@ pub struct MirrorReceiver {
 }
 
 impl MirrorReceiver {
-    /// Prepares a copy in the directory `staging`, which must be empty and open to nobody else.
+    /// Prepares a copy in the directory `staging`, which must be open to nobody else. It continues one that is there.
     ///
     /// # Errors
     /// `staging` cannot be written.
     pub fn new(staging: &Path) -> io::Result<Self> {
         let contents = staging.join("contents");
-        fs::create_dir(&contents)?;
+        fs::create_dir_all(&contents)?;
         Ok(Self { staging: staging.to_owned(), contents, current: None })
     }
 
-    /// Applies a record.
+    /// Reads all that it has, and describes it for [`super::MirrorSender::inherit`].
+    ///
+    /// # Errors
+    /// A file cannot be read, or `sink` fails.
+    pub fn inventory(&self, sink: &mut Sink<'_>) -> io::Result<()> {
+        let mut buffer = vec![0; BLOCK_BYTES as usize];
+        for entry in fs::read_dir(&self.contents)? {
+            let number = entry?.file_name().to_str().and_then(|name| name.parse().ok());
+            let Some(file) = number.filter(|number| *number != LISTING) else { continue };
+            let content = File::open(self.path(file))?;
+            let size = content.metadata()?.len();
+            sink(MirrorRecord::Resize { file, size })?;
+            let mut position = 0;
+            while let Some(offset) = next_data_block(&content, position)?.filter(|offset| *offset < size) {
+                let block = &mut buffer[..(size - offset).min(BLOCK_BYTES) as usize];
+                content.read_exact_at(block, offset)?;
+                sink(MirrorRecord::Has { file, offset, hash: hash_block(block) })?;
+                position = offset + BLOCK_BYTES;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a record. Applying a sequence again, also after a part of it, has the same result.
     ///
     /// # Errors
     /// A file cannot be written.
@@ -45,7 +68,7 @@ impl MirrorReceiver {
                 self.current = None;
                 remove_tree(&self.path(file))
             }
-            MirrorRecord::Progress { .. } | MirrorRecord::CaughtUp => Ok(()),
+            MirrorRecord::Progress { .. } | MirrorRecord::CaughtUp | MirrorRecord::Has { .. } => Ok(()),
         }
     }
 
@@ -55,7 +78,25 @@ impl MirrorReceiver {
     /// # Errors
     /// [`ErrorKind::InvalidData`] if the last pass was not a complete final pass. Otherwise, a file cannot be written.
     pub fn finish(self) -> io::Result<()> {
-        let listing = BufReader::new(File::open(self.path(LISTING))?);
+        self.build()?;
+        self.discard_contents()
+    }
+
+    /// Deletes all but the copy that [`Self::build`] has built.
+    ///
+    /// # Errors
+    /// A file cannot be deleted.
+    pub fn discard_contents(self) -> io::Result<()> {
+        remove_tree(&self.contents)
+    }
+
+    /// Builds the copy like [`Self::finish`], but from hard links, so that it can be repeated. Further records change its files.
+    ///
+    /// # Errors
+    /// Those of [`Self::finish`].
+    pub fn build(&self) -> io::Result<()> {
+        remove_tree(&self.staging.join(ROOT_NAME))?;
+        let listing = BufReader::new(zstd::Decoder::new(File::open(self.path(LISTING))?)?);
         let unpacked =
             unpack_with_contents(listing, &self.staging, Some(&[ROOT_NAME.to_owned()]), Some(&self.contents));
         let unpacked = unpacked.map_err(|error| match &error {
@@ -65,7 +106,7 @@ impl MirrorReceiver {
         if !unpacked.has_checksum || !self.staging.join(ROOT_NAME).exists() {
             return Err(io::Error::new(ErrorKind::InvalidData, "the copy has no complete final pass"));
         }
-        remove_tree(&self.contents)
+        Ok(())
     }
 
     fn open(&mut self, number: u64) -> io::Result<&File> {

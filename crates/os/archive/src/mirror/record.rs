@@ -1,11 +1,11 @@
 //! The records of an incremental copy, and their encoding.
 //!
-//! A record is four little-endian 64-bit words (type, file, offset, length), followed by the data of a write. The stream ends with a
+//! A record is four little-endian 64-bit words (type, file, offset, length), followed by its data or hash. The stream ends with a
 //! record of its own type and the BLAKE3 hash of everything before.
 
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufWriter, ErrorKind, Write};
 
-use super::BLOCK_BYTES;
+use super::{BLOCK_BYTES, BlockHash};
 
 const RESIZE: u64 = 1;
 const WRITE: u64 = 2;
@@ -14,6 +14,7 @@ const REMOVE: u64 = 4;
 const PROGRESS: u64 = 5;
 const CAUGHT_UP: u64 = 6;
 const END: u64 = 7;
+const HAS: u64 = 8;
 
 /// A step of an incremental copy. Files are identified by number; offsets and sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub enum MirrorRecord<'a> {
     Progress { read: u64 },
     /// Reports that more pre-copy passes would not shorten the final pass.
     CaughtUp,
+    /// Tells a new sender that the receiver has a block with this hash.
+    Has { file: u64, offset: u64, hash: BlockHash },
 }
 
 /// Encodes records as a buffered stream.
@@ -58,6 +61,7 @@ impl<W: Write> RecordWriter<W> {
             MirrorRecord::Remove { file } => self.append([REMOVE, file, 0, 0], &[]),
             MirrorRecord::Progress { read } => self.append([PROGRESS, 0, 0, read], &[]),
             MirrorRecord::CaughtUp => self.append([CAUGHT_UP, 0, 0, 0], &[]),
+            MirrorRecord::Has { file, offset, hash } => self.append([HAS, file, offset, 0], &hash),
         }
     }
 
@@ -91,15 +95,15 @@ impl<W: Write> RecordWriter<W> {
 /// Decodes an untrusted stream of records.
 #[derive(Debug)]
 pub struct RecordReader<R> {
-    from: BufReader<R>,
+    from: R,
     checksum: blake3::Hasher,
     data: Vec<u8>,
 }
 
-impl<R: Read> RecordReader<R> {
-    /// Begins to read a stream.
+impl<R: BufRead> RecordReader<R> {
+    /// Begins to read a stream. Nothing after its end is consumed.
     pub fn new(from: R) -> Self {
-        Self { from: BufReader::new(from), checksum: blake3::Hasher::new(), data: vec![0; BLOCK_BYTES as usize] }
+        Self { from, checksum: blake3::Hasher::new(), data: vec![0; BLOCK_BYTES as usize] }
     }
 
     /// Returns the next record; `None` at the end of a stream whose checksum is right.
@@ -123,6 +127,12 @@ impl<R: Read> RecordReader<R> {
             REMOVE => MirrorRecord::Remove { file },
             PROGRESS => MirrorRecord::Progress { read: length },
             CAUGHT_UP => MirrorRecord::CaughtUp,
+            HAS => {
+                let mut hash = BlockHash::default();
+                self.from.read_exact(&mut hash)?;
+                self.checksum.update(&hash);
+                MirrorRecord::Has { file, offset, hash }
+            }
             END => {
                 let mut checksum = [0; blake3::OUT_LEN];
                 self.from.read_exact(&mut checksum)?;

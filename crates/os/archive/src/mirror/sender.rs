@@ -1,17 +1,15 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use icefield_fs::untrusted::Handle;
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
 
 use super::stamp::{SETTLE_TIME, Stamp, StampCheck};
-use super::{BLOCK_BYTES, LISTING, MirrorRecord, ROOT_NAME};
+use super::{BLOCK_BYTES, BlockHash, LISTING, MirrorRecord, ROOT_NAME, Sink, hash_block, next_data_block};
 use crate::exact::pack_with_contents;
 
 /// The maximum number of passes in one [`MirrorSender::precopy`].
@@ -23,12 +21,6 @@ const MAX_TRACKED: usize = 16 << 20;
 /// The unit of holes, in bytes.
 const PAGE_BYTES: usize = 4096;
 
-/// The consumer of records.
-type Sink<'a> = dyn FnMut(MirrorRecord<'_>) -> io::Result<()> + 'a;
-
-/// The first half of a block's BLAKE3 hash.
-type BlockHash = [u8; 16];
-
 /// The hash of a block whose content at the receiver is unknown.
 const UNKNOWN: BlockHash = [0; 16];
 
@@ -37,15 +29,31 @@ const UNKNOWN: BlockHash = [0; 16];
 pub struct MirrorSender {
     source: PathBuf,
     pub(super) settle_time: Duration,
-    /// The regular files, by device and inode. A reused inode is like a file that was overwritten.
-    files: BTreeMap<(u64, u64), SentFile>,
+    /// The regular files. A reused inode is like a file that was overwritten.
+    files: BTreeMap<Inode, SentFile>,
+    /// The numbers of `files`.
+    numbers: BTreeSet<u64>,
+    /// The numbers of the files that the receiver has from an earlier sender or of a deleted file. A pass uses or removes them.
+    inherited: BTreeSet<u64>,
     /// The blocks that the receiver has, by file number and offset. All others are holes.
     blocks: BTreeMap<(u64, u64), BlockHash>,
-    last_file: u64,
     /// The number of the current pass.
     pass: u64,
     /// The bytes that the current pass has read.
     read: u64,
+}
+
+/// The identity of a file. The device of the root counts as 0, because each snapshot of a subvolume has another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
+impl Inode {
+    fn of(file: &Metadata, root: &Handle) -> Self {
+        Self { device: file.dev() ^ root.metadata().dev(), number: file.ino() }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -66,11 +74,25 @@ impl MirrorSender {
             source: source.to_owned(),
             settle_time: SETTLE_TIME,
             files: BTreeMap::new(),
+            numbers: BTreeSet::from([LISTING]),
+            inherited: BTreeSet::new(),
             blocks: BTreeMap::new(),
-            last_file: LISTING,
             pass: 0,
             read: 0,
         }
+    }
+
+    /// Takes note of a record of the receiver's [inventory](super::MirrorReceiver::inventory). All must come before the first pass.
+    ///
+    /// # Errors
+    /// There are too many.
+    pub fn inherit(&mut self, record: MirrorRecord<'_>) -> io::Result<()> {
+        match record {
+            MirrorRecord::Resize { file, .. } if file != LISTING => drop(self.inherited.insert(file)),
+            MirrorRecord::Has { file, offset, hash } => drop(self.blocks.insert((file, offset), hash)),
+            _ => {}
+        }
+        self.report_progress(&mut |_| Ok(()))
     }
 
     /// Sends the contents of files while they are in use, in passes, until a pass is short or hardly shorter than the one before.
@@ -81,7 +103,7 @@ impl MirrorSender {
         let mut before = u64::MAX;
         for _ in 0..MAX_PASSES {
             let root = Handle::open(&self.source)?;
-            self.send_changes(&root, Some(&StampCheck::new(&root, self.settle_time)), sink)?;
+            self.send_changes(&root, Some(&StampCheck::new(&root, SystemTime::now(), self.settle_time)), sink)?;
             if self.read <= SHORT_PASS_BYTES || self.read > before / 4 * 3 {
                 break;
             }
@@ -95,13 +117,30 @@ impl MirrorSender {
     /// # Errors
     /// Those of [`Self::precopy`], or a file is seen to change.
     pub fn final_pass(&mut self, sink: &mut Sink<'_>) -> io::Result<()> {
-        self.send_changes(&Handle::open(&self.source)?, None, sink)?;
+        let root = Handle::open(&self.source)?;
+        self.send_changes(&root, None, sink)?;
+        self.send_listing(&self.source, &root, sink)
+    }
+
+    /// Runs a final pass over a btrfs snapshot of the source, which was begun at the time `taken`. The source may be in use.
+    ///
+    /// # Errors
+    /// Those of [`Self::precopy`].
+    pub fn snapshot_pass(&mut self, snapshot: &Path, taken: SystemTime, sink: &mut Sink<'_>) -> io::Result<()> {
+        let root = Handle::open(snapshot)?;
+        self.send_changes(&root, Some(&StampCheck::new(&root, taken, self.settle_time)), sink)?;
+        self.send_listing(snapshot, &root, sink)
+    }
+
+    fn send_listing(&self, directory: &Path, root: &Handle, sink: &mut Sink<'_>) -> io::Result<()> {
         let number_of = |file: &Metadata| {
-            let sent = self.files.get(&(file.dev(), file.ino())).filter(|sent| sent.stamp == Stamp::of(file));
+            let sent = self.files.get(&Inode::of(file, root)).filter(|sent| sent.stamp == Stamp::of(file));
             sent.map(|sent| sent.number).ok_or_else(|| io::Error::other("a process still writes to the file"))
         };
-        let listing = BufWriter::with_capacity(64 << 10, ListingWriter { sink, offset: 0, read: self.read });
-        pack_with_contents(&[(ROOT_NAME, &self.source)], Some(&number_of), listing)
+        // An entry takes 1.5 KiB, nearly all of it padding.
+        let mut listing = zstd::Encoder::new(ListingWriter { sink, offset: 0, read: self.read }, 1)?;
+        pack_with_contents(&[(ROOT_NAME, directory)], Some(&number_of), &mut listing)?;
+        listing.finish().map(drop)
     }
 
     /// Runs a pass over all regular files. A final pass has no `stamps`: it must not wait for the disk.
@@ -115,7 +154,7 @@ impl MirrorSender {
             if !file.metadata().is_file() {
                 continue;
             }
-            match self.send_if_changed(&file, stamps, sink) {
+            match self.send_if_changed(&path, &file, Inode::of(file.metadata(), root), stamps, sink) {
                 // The tenant holds a lease on the file. A later pass gets it.
                 Err(error) if error.kind() == ErrorKind::WouldBlock && stamps.is_some() => {}
                 Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
@@ -123,20 +162,39 @@ impl MirrorSender {
             }
         }
         for (_, SentFile { number, .. }) in self.files.extract_if(.., |_, sent| sent.pass != self.pass) {
-            self.blocks.extract_if((number, 0)..(number, u64::MAX), |_, _| true).for_each(drop);
+            self.numbers.remove(&number);
+            self.inherited.insert(number);
+        }
+        while let Some(number) = self.inherited.first().copied() {
+            // If this fails, the receiver may or may not have the file.
+            self.blocks.range_mut((number, 0)..(number, u64::MAX)).for_each(|(_, hash)| *hash = UNKNOWN);
             sink(MirrorRecord::Remove { file: number })?;
+            self.blocks.extract_if((number, 0)..(number, u64::MAX), |_, _| true).for_each(drop);
+            self.inherited.remove(&number);
         }
         Ok(())
     }
 
+    /// Returns a free number for a new file. It follows from the path, so that the file inherits what an earlier sender has copied there.
+    fn new_number(&mut self, path: &Path) -> u64 {
+        let hash = hash_block(path.as_os_str().as_encoded_bytes());
+        let mut number = u128::from_le_bytes(hash) as u64;
+        while !self.numbers.insert(number) {
+            number = number.wrapping_add(1);
+        }
+        self.inherited.remove(&number);
+        number
+    }
+
     fn send_if_changed(
         &mut self,
+        path: &Path,
         file: &Handle,
+        inode: Inode,
         stamps: Option<&StampCheck<'_>>,
         sink: &mut Sink<'_>,
     ) -> io::Result<()> {
         let metadata = file.metadata();
-        let inode = (metadata.dev(), metadata.ino());
         let stamp = Stamp::of(metadata);
         let number = match self.files.get_mut(&inode) {
             // Another hard link has led to it.
@@ -146,10 +204,7 @@ impl MirrorSender {
                 return Ok(());
             }
             Some(sent) => sent.number,
-            None => {
-                self.last_file += 1;
-                self.last_file
-            }
+            None => self.new_number(path),
         };
         let unsettled = SentFile { number, pass: self.pass, stamp, is_settled: false };
         self.files.insert(inode, unsettled);
@@ -191,8 +246,7 @@ impl MirrorSender {
         is_sparse: bool,
         sink: &mut Sink<'_>,
     ) -> io::Result<()> {
-        let mut hash = UNKNOWN;
-        blake3::Hasher::new().update(data).finalize_xof().fill(&mut hash);
+        let hash = hash_block(data);
         if self.blocks.get(&(file, offset)) == Some(&hash) {
             return Ok(());
         }
@@ -227,21 +281,12 @@ impl MirrorSender {
 
     /// Gives `sink` a chance to end the pass, and enforces the limit on memory.
     fn report_progress(&self, sink: &mut Sink<'_>) -> io::Result<()> {
-        if self.files.len() + self.blocks.len() > MAX_TRACKED {
+        if self.files.len() + self.inherited.len() + self.blocks.len() > MAX_TRACKED {
             return Err(io::Error::other(
                 "too much data for an incremental copy: the limit is 4 TiB or 8 million files",
             ));
         }
         sink(MirrorRecord::Progress { read: self.read })
-    }
-}
-
-/// Returns the offset of the first block from `position` on that is not a hole.
-fn next_data_block(file: &File, position: u64) -> io::Result<Option<u64>> {
-    match seek(file, SeekFrom::Data(position)) {
-        Ok(offset) => Ok(Some((offset - offset % BLOCK_BYTES).max(position))),
-        Err(Errno::NXIO) => Ok(None),
-        Err(error) => Err(error.into()),
     }
 }
 

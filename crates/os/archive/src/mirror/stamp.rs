@@ -10,7 +10,7 @@
 use std::cell::OnceCell;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_fs::untrusted::Handle;
 use rustix::fs::{fstatfs, syncfs};
@@ -46,8 +46,9 @@ pub(super) struct StampCheck<'a> {
 }
 
 impl<'a> StampCheck<'a> {
-    pub(super) fn new(root: &'a Handle, settle_time: Duration) -> Self {
-        let limit = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(settle_time);
+    /// Creates the check for a pass that reads the files as they are at `time` or later.
+    pub(super) fn new(root: &'a Handle, time: SystemTime, settle_time: Duration) -> Self {
+        let limit = time.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(settle_time);
         let settled_before = (limit.as_secs().cast_signed(), limit.subsec_nanos().into());
         Self { root, settled_before, is_flushed: OnceCell::new() }
     }

@@ -134,6 +134,29 @@ fn only_the_changed_block_of_a_renamed_file_is_sent() {
 }
 
 #[test]
+fn a_new_sender_sends_only_what_the_receiver_lacks() {
+    let mut fixture = Fixture::new();
+    for name in ["disk", "deleted"] {
+        fs::write(fixture.source.join(name), vec![1; 4 << 20]).unwrap();
+    }
+    fixture.mirror.final_pass(&mut |_| Ok(())).unwrap();
+    open(&fixture.source.join("disk")).unwrap().write_all_at(b"new", 3 << 20).unwrap();
+    fs::remove_file(fixture.source.join("deleted")).unwrap();
+    replace_sender(&mut fixture.mirror, &fixture.source);
+    fixture.mirror.final_pass(&mut |_| Ok(())).unwrap();
+    assert_eq!(fs::read_dir(fixture.directory.path().join("staging/contents")).unwrap().count(), 2, "with the listing");
+    open(&fixture.source.join("disk")).unwrap().write_all_at(b"newer", 1 << 20).unwrap();
+    replace_sender(&mut fixture.mirror, &fixture.source);
+    assert_eq!(fixture.complete(), (4 << 20, BLOCK_BYTES));
+}
+
+fn replace_sender(Mirror { sender, receiver }: &mut Mirror, source: &Path) {
+    *sender = MirrorSender::new(source);
+    sender.settle_time = SETTLE_TIME;
+    receiver.inventory(&mut |record| sender.inherit(record)).unwrap();
+}
+
+#[test]
 fn a_recently_written_file_is_read_again() {
     let mut fixture = Fixture::new();
     fixture.mirror.sender.settle_time = Duration::from_secs(3600);
@@ -228,13 +251,21 @@ struct Round {
     before: Vec<(&'static str, Change)>,
     during: Vec<(&'static str, Change)>,
     is_final: bool,
+    has_new_sender: bool,
     /// The number of the record that fails, if the pass has so many.
     fails_at: usize,
 }
 
 fn rounds() -> impl Strategy<Value = Vec<Round>> {
-    let round = (changes(), changes(), prop::bool::weighted(0.2), 1..40_usize);
-    vec(round.prop_map(|(before, during, is_final, fails_at)| Round { before, during, is_final, fails_at }), 1..5)
+    let round = (changes(), changes(), prop::bool::weighted(0.2), prop::bool::weighted(0.2), 1..40_usize);
+    let round = round.prop_map(|(before, during, is_final, has_new_sender, fails_at)| Round {
+        before,
+        during,
+        is_final,
+        has_new_sender,
+        fails_at,
+    });
+    vec(round, 1..5)
 }
 
 /// Plays the rounds with a `pause` before each pass, and checks the copy.
@@ -242,8 +273,11 @@ fn play(mut fixture: Fixture, rounds: Vec<Round>, pause: Duration) {
     fs::create_dir(fixture.source.join("d")).unwrap();
     // Many generated changes are impossible, such as a write to a directory.
     let change = |(name, change): &(&str, Change)| drop(change.apply(&fixture.source, name));
-    let Mirror { sender, receiver } = &mut fixture.mirror;
-    for Round { before, during, is_final, fails_at } in rounds {
+    for Round { before, during, is_final, has_new_sender, fails_at } in rounds {
+        if has_new_sender {
+            replace_sender(&mut fixture.mirror, &fixture.source);
+        }
+        let Mirror { sender, receiver } = &mut fixture.mirror;
         before.iter().for_each(change);
         sleep(pause);
         let mut during = during.iter();

@@ -158,11 +158,11 @@ pub(crate) fn build_image(parts: &[&str]) -> TestImage {
     TestImage::busybox().layer(output.stdout)
 }
 
-fn numbers(lines: &str) -> BTreeSet<u128> {
+pub(crate) fn numbers(lines: &str) -> BTreeSet<u128> {
     lines.lines().map(|line| line.parse().unwrap()).collect()
 }
 
-fn now() -> u128 {
+pub(crate) fn now() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()
 }
 

@@ -66,8 +66,8 @@ enum VolumeCommand {
     },
     /// Selects one node's copy of the volumes of a replica or job, and orphans the others
     ///
-    /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
-    /// first: `icefield service scale db 0`.
+    /// It fails over to a standby, resolves a conflict after a restore, and brings back released volumes. A replica that runs on other
+    /// data must be stopped first: `icefield service scale db 0`.
     Use {
         /// The replica (db/0), the job, or the shared volume (shared:media)
         owner: VolumeOwner,
@@ -138,6 +138,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
                 let owner = full_owner(&client, owner).await?;
                 let choice = VolumeChoice { owner, node: node.clone(), id: *id, allow_outdated: *allow_outdated };
                 client.use_volumes(&choice).await?;
+                // A standby becomes volumes by a move.
+                transfer::wait_for_arrival(&client, &choice.owner, node).await?;
                 output::line(&format!("{} continues with its volumes on {node}", choice.owner))?;
             }
             VolumeCommand::Detach { service, key } => {

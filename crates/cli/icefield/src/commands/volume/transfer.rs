@@ -52,15 +52,7 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     }
     output::print_to_stderr(&format!("Ctrl-C does not stop the move; `icefield volume cancel {owner}` does\n"));
     let last_seen_running = watch(client, owner).await?;
-    let volumes = client.volumes().await?.volumes;
-    let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
-        return Err(CommandError::new(format!("{owner} no longer has these volumes"))
-            .hint("see `icefield events` for the reason"));
-    };
-    if now.node != *node {
-        return Err(CommandError::new(format!("the volumes of {owner} stay on {}", now.node))
-            .hint("see `icefield events` for the reason; the replica keeps running there"));
-    }
+    check_arrival(client, owner, node).await?;
     output::line(&format!("the volumes of {owner} are on {node}"))?;
     if owner.shared {
         return Ok(0);
@@ -71,6 +63,24 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
         false => format!("{owner} is not healthy yet; check `icefield status {}`", owner.service),
     })?;
     Ok(u8::from(!healthy))
+}
+
+/// Waits for the move of the volumes of `owner` to `node`, if they are not there yet.
+pub(super) async fn wait_for_arrival(client: &Client, owner: &VolumeOwner, node: &Name) -> Result<(), CommandError> {
+    watch(client, owner).await?;
+    let volumes = client.volumes().await?.volumes;
+    let is_elsewhere = volumes.iter().any(|one| one.owner == *owner && one.state.is_attached() && one.node != *node);
+    if is_elsewhere { check_arrival(client, owner, node).await } else { Ok(()) }
+}
+
+async fn check_arrival(client: &Client, owner: &VolumeOwner, node: &Name) -> Result<(), CommandError> {
+    let volumes = client.volumes().await?.volumes;
+    let error = match volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) {
+        Some(now) if now.node == *node => return Ok(()),
+        Some(now) => format!("the volumes of {owner} stay on {}", now.node),
+        None => format!("{owner} no longer has these volumes"),
+    };
+    Err(CommandError::new(error).hint("see `icefield events` for the reason"))
 }
 
 /// Returns the node that the volumes of `owner` are moving to.

@@ -42,6 +42,7 @@ fn is_stateless(state: &State, node: &Name, report: &Heartbeat) -> bool {
     let has_volumes = |(replica, _)| state.placed_unit(replica).is_some_and(|unit| !unit.volumes.is_empty());
     report.inventory.as_ref().is_none_or(|inventory| inventory.volumes.is_empty() && inventory.replicas.is_empty())
         && report.copies.is_empty()
+        && report.standbys.is_empty()
         && report.backups.is_empty()
         && !state.has_singletons(node.as_str())
         && (state.volumes.is_empty() || !state.placed.on_node(node.as_str()).any(has_volumes))

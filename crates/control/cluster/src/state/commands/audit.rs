@@ -84,6 +84,8 @@ impl Command {
                     format!("volumes of {replica}, move")
                 }
                 VolumeStep::Admit { .. }
+                | VolumeStep::SetStandby { .. }
+                | VolumeStep::FailOver { .. }
                 | VolumeStep::Retire { .. }
                 | VolumeStep::Sync { .. }
                 | VolumeStep::Resume { .. } => return None,

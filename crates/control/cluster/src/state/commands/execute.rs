@@ -55,6 +55,7 @@ impl State {
         let last_event = self.last_event;
         let volumes = self.volumes.clone();
         let moves = self.moves.clone();
+        let standbys = self.standbys.clone();
         let backups = self.backups.clone();
         // The command's events and node configs already need the owners of its namespaces.
         let owners = self.owners.clone();
@@ -63,7 +64,7 @@ impl State {
         if !matches!(applied, Applied::Done(_)) {
             self.owners = owners;
         }
-        let mut changed_nodes = self.nodes_with_changed_volumes(&volumes, &moves);
+        let mut changed_nodes = self.nodes_with_changed_volumes(&volumes, &moves, &standbys);
         changed_nodes.extend(self.nodes_with_changed_backups(&backups));
         self.refresh_node_configs(&changed_nodes);
         self.set_event_clock_error(last_event, clock_error);

@@ -215,7 +215,7 @@ impl EventDetails {
             self,
             Self::Rollout { event: RolloutEvent::Failed { .. } | RolloutEvent::RestartFailed { .. }, .. }
                 | Self::Rebalance(RebalanceEvent::Ended { .. })
-                | Self::Volume(VolumeEvent::MoveAborted { .. })
+                | Self::Volume(VolumeEvent::MoveAborted { .. } | VolumeEvent::FailedOver { .. })
         )
     }
 

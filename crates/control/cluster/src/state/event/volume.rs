@@ -2,10 +2,10 @@ use std::collections::BTreeSet;
 
 use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
 use icefield_plan::Epoch;
-use icefield_spec::{Name, ServiceName};
+use icefield_spec::{Name, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::MoveAbort;
+use crate::state::{MoveAbort, format_duration};
 
 /// A change of the volumes on a node's own disk. `key` is a volume's key in its owner's `volumes`, and `node` has the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,12 @@ pub enum VolumeEvent {
     Moved { owner: VolumeOwner, from: Name, to: Name },
     /// Volumes stay where they are, because their move was aborted.
     MoveAborted { owner: VolumeOwner, from: Name, to: Name, reason: MoveAbort },
+    /// A node begins to keep a standby copy.
+    StandbyChosen { owner: VolumeOwner, node: Name },
+    /// A standby is about to take over without the last writes.
+    FailoverBegun { owner: VolumeOwner, from: Name, to: Name },
+    /// A standby has taken over without the writes from `since`, if that is known, to `until`.
+    FailedOver { owner: VolumeOwner, from: Name, to: Name, since: Option<Timestamp>, until: Timestamp },
     /// The recovery after a restore has ended.
     Recovered,
 }
@@ -65,6 +71,9 @@ impl VolumeEvent {
             | Self::MoveBegun { owner, .. }
             | Self::CutoverBegun { owner, .. }
             | Self::Moved { owner, .. }
+            | Self::StandbyChosen { owner, .. }
+            | Self::FailoverBegun { owner, .. }
+            | Self::FailedOver { owner, .. }
             | Self::MoveAborted { owner, .. } => owner.to_string(),
             Self::Detachable { service, .. } => service.to_string(),
             Self::Recovered => "volumes".into(),
@@ -107,6 +116,17 @@ impl VolumeEvent {
                     MoveAbort::NotCopied(failure) => format!("the copy to {to} failed: {failure}"),
                 };
                 format!("move aborted, volumes stay on {from}: {reason}")
+            }
+            Self::StandbyChosen { node, .. } => format!("copying its volumes to a standby on {node}"),
+            Self::FailoverBegun { from, to, .. } => format!("failing over from {from} to the standby on {to}"),
+            Self::FailedOver { from, to, since, until, .. } => {
+                let window = match since {
+                    Some(since) => {
+                        format!("from {} to {} ({})", since.utc(), until.utc(), format_duration(*until - *since))
+                    }
+                    None => format!("from its last copy to {}", until.utc()),
+                };
+                format!("failed over to {to}, without the writes {window}; if {from} returns, they are in its orphan")
             }
             Self::Recovered => {
                 "recovery from the restore is complete: replicas with volumes are reconciled again".into()

@@ -21,7 +21,10 @@ impl State {
 
     /// Starts a new generation for each of `nodes` whose config has changed.
     pub(in crate::state) fn refresh_node_configs<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Name>) {
-        for node in nodes {
+        let nodes: Vec<&Name> = nodes.into_iter().collect();
+        let keepers =
+            if self.standbys.is_empty() { Vec::new() } else { self.standby_keepers(&nodes.iter().copied().collect()) };
+        for node in nodes.into_iter().map(|node| -> &Name { node }).chain(&keepers) {
             self.allocate_replica_addresses(node);
             let Some(hash) = self.plan(node).map(|plan| plan.hash()) else { continue };
             if let Some(record) = self.nodes.get_mut(node)
@@ -45,6 +48,7 @@ impl State {
         self.fill_vrrp_peers(&mut plan);
         self.fill_gateway_secrets(&mut plan);
         self.fill_live_secrets(&mut plan);
+        self.fill_standbys(&mut plan);
         Some(plan)
     }
 

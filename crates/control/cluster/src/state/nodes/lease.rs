@@ -40,6 +40,7 @@ impl State {
         }
         record.lost = lost;
         self.unreachable.remove(node);
+        self.end_outages(|other| other == node);
         let reason = reason.to_owned();
         let event = if lost { NodeEvent::Lost { reason } } else { NodeEvent::Returned { reason } };
         self.log(at, EventDetails::Node { node: node.clone(), event });

@@ -88,6 +88,9 @@ impl State {
                 }
             }
         };
+        if !self.nodes[&node].lost {
+            self.end_outages(|other| *other == node);
+        }
         self.join_network(&node);
         // Other nodes copy volumes from the URL of its agent.
         let moving = self.moving_nodes();

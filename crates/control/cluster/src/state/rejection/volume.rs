@@ -73,6 +73,10 @@ pub enum VolumeRejection {
     NodeLost { node: Name },
     #[error("{node} has an older copy of the volumes of {owner}; `icefield volume remove {owner} {node}` deletes it")]
     CopyThere { owner: VolumeOwner, node: Name },
+    #[error(
+        "{node} has only the standby of {owner}; `icefield volume move {owner} {node}` switches over without a loss"
+    )]
+    NeedlessFailover { owner: VolumeOwner, node: Name },
     #[error("{owner} runs on other volumes now; {}", stop_first(.owner))]
     HasOthers { owner: VolumeOwner },
     #[error("the cluster is recovering from a restore; `icefield status` shows what must be resolved first")]

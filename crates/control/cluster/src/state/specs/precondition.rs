@@ -77,7 +77,7 @@ pub fn ago(now: Timestamp, at: Timestamp) -> String {
 }
 
 /// Formats a duration in its largest fitting unit.
-pub(in crate::state) fn format_duration(duration: Millis) -> String {
+pub(crate) fn format_duration(duration: Millis) -> String {
     let seconds = duration.get() / 1_000;
     match seconds {
         0..120 => format!("{seconds} s"),

@@ -8,7 +8,8 @@
 //!
 //! `attach` follows the spec and the placement, `check` rejects specs that would lose a volume, `steps` and `moves` execute
 //! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state. `shared` and
-//! `groups` extend all this to volumes with several users, and `stores` to replicas that hold the same data.
+//! `groups` extend all this to volumes with several users, and `stores` to replicas that hold the same data. `standbys`
+//! keep a copy on a second node.
 
 mod attach;
 pub(super) mod backups;
@@ -19,6 +20,7 @@ mod problems;
 mod quota;
 mod recovery;
 mod shared;
+mod standbys;
 mod steps;
 mod stores;
 
@@ -36,6 +38,8 @@ pub(crate) use self::groups::VolumeGroup;
 pub use self::moves::{MoveAbort, VolumeMove, VolumeMoves};
 pub use self::problems::VolumeProblem;
 pub use self::recovery::Recovery;
+pub(crate) use self::standbys::StandbyGroup;
+pub use self::standbys::{Outage, Standby, StandbyCapacity, Standbys};
 pub use self::steps::{VolumeStep, VolumeUpdate};
 pub use self::stores::{StoreCopy, StoreError};
 use super::State;
@@ -298,17 +302,22 @@ impl State {
         }
     }
 
-    /// Returns the nodes whose configs may have changed since the volumes were `before`, and their moves `moves_before`.
+    /// Returns the nodes whose configs may have changed since the volumes were `before`, with these moves and standbys.
     pub(super) fn nodes_with_changed_volumes(
         &self,
         before: &VolumeTable,
         moves_before: &VolumeMoves,
+        standbys_before: &Standbys,
     ) -> BTreeSet<Name> {
         let owners = changed_keys(&before.0, &self.volumes.0);
         let records = owners.flat_map(|owner| before.of(owner).iter().chain(self.volumes.of(owner)));
         let mut nodes: BTreeSet<Name> = records.map(|record| record.node.clone()).collect();
         if !nodes.is_empty() || *moves_before != self.moves {
             nodes.extend(moves_before.values().chain(self.moves.values()).flat_map(VolumeMove::nodes).cloned());
+        }
+        for id in changed_keys(standbys_before, &self.standbys) {
+            let both = standbys_before.get(id).into_iter().chain(self.standbys.get(id));
+            nodes.extend(both.flat_map(|standby| self.standby_nodes(standby)).cloned());
         }
         nodes
     }

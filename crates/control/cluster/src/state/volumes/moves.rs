@@ -7,13 +7,13 @@
 //! pinned to the source until all copies are complete. If the move is aborted, the originals get the epoch after that. So the
 //! disks alone tell which copy is the newest, even if the servers forget the move.
 //!
-//! Services that share volumes move together, with all their volumes.
+//! Services that share volumes move together, with all their volumes. A move to their standby begins from that copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CopyFailure, OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodeConfig, Preparation, VolumeFetch, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, NodeConfig, Preparation, StandbyId, VolumeFetch, VolumeId, VolumeSend};
 use icefield_spec::{Millis, Name, ReplicaIndex, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,12 @@ pub struct VolumeMove {
     pub since: Timestamp,
     /// The time when the cutover began; `None` while the replicas run.
     pub cutover: Option<Timestamp>,
+    /// The standby that becomes the new copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyId>,
+    /// True if that standby does not wait for the last changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_failover: bool,
 }
 
 /// The reason why a move was aborted.
@@ -79,24 +85,36 @@ impl State {
         if self.move_of(owner).is_some() {
             return Ok(Effect::Nothing);
         }
-        let owners = self.moving_with(owner);
-        let records = owners.iter().flat_map(|owner| self.volumes.attached(owner));
-        let epochs = records.map(|record| (record.id, self.epoch_after(record.epoch))).collect();
-        self.moves.insert(
-            replica,
-            VolumeMove {
-                number: version,
-                owner: owner.clone(),
-                owners,
-                from: from.clone(),
-                to: to.clone(),
-                epochs,
-                since: at,
-                cutover: None,
-            },
-        );
+        self.add_move(version, at, replica, owner, to.clone());
         self.log(at, EventDetails::Volume(VolumeEvent::MoveBegun { owner: owner.clone(), from, to }));
         Ok(Effect::Basis)
+    }
+
+    /// Records a move that has been checked.
+    pub(super) fn add_move(
+        &mut self,
+        number: StateVersion,
+        since: Timestamp,
+        replica: ReplicaId,
+        owner: &VolumeOwner,
+        to: Name,
+    ) {
+        let Some(from) = self.volumes.pin(owner).cloned() else { return };
+        let owners = self.moving_with(owner);
+        let records = owners.iter().flat_map(|owner| self.volumes.attached(owner));
+        let epochs: BTreeMap<_, _> = records.map(|record| (record.id, self.epoch_after(record.epoch))).collect();
+        // The target sets earlier copies aside under new IDs, and then reports them again.
+        for owner in &owners {
+            self.volumes.edit(owner, |records| records.retain(|one| one.node != to || !epochs.contains_key(&one.id)));
+        }
+        let (owner, standby) = (owner.clone(), self.standby_on(owner, &to));
+        let running =
+            VolumeMove { number, owner, owners, from, to, epochs, since, cutover: None, standby, is_failover: false };
+        self.moves.insert(replica, running);
+    }
+
+    fn standby_on(&self, owner: &VolumeOwner, node: &Name) -> Option<StandbyId> {
+        self.standby_of(owner).filter(|(_, standby)| standby.node == *node).map(|(id, _)| id)
     }
 
     /// Returns `owner`, and the owners on its node that must move with it.
@@ -108,7 +126,7 @@ impl State {
     }
 
     /// Returns the replica under which a move of `owner` is listed.
-    fn moving_replica(&self, owner: &VolumeOwner) -> Result<ReplicaId, VolumeRejection> {
+    pub(super) fn moving_replica(&self, owner: &VolumeOwner) -> Result<ReplicaId, VolumeRejection> {
         if owner.shared {
             let group = self.volume_group(owner).ok_or_else(|| self.no_volumes(owner))?;
             let service = group.users.into_iter().find(|user| !self.is_job(user));
@@ -150,14 +168,16 @@ impl State {
                 return Err(VolumeRejection::NodeLost { node: node.clone() });
             }
         }
+        let is_to_standby = self.standby_on(owner, to).is_some();
         for owner in self.moving_with(owner) {
             self.check_not_restoring(&owner)?;
-            self.check_copies(&owner, from, to)?;
+            self.check_copies(&owner, from)?;
+            self.check_room(&owner, to, is_to_standby)?;
         }
         Ok((replica, from.clone()))
     }
 
-    fn check_copies(&self, owner: &VolumeOwner, from: &Name, to: &Name) -> Result<(), VolumeRejection> {
+    fn check_copies(&self, owner: &VolumeOwner, from: &Name) -> Result<(), VolumeRejection> {
         if self.move_of(owner).is_none()
             && let Some(attempt) = self.placed_replicas(owner).into_iter().find(|user| self.is_job(&user.service))
         {
@@ -170,11 +190,27 @@ impl State {
             if self.volumes.conflicting_copy(owner, record).is_some() {
                 return Err(VolumeRejection::Contested { owner: owner.clone() });
             }
-            if self.volumes.of(owner).iter().any(|other| other.id == record.id && other.node == *to) {
-                return Err(VolumeRejection::CopyThere { owner: owner.clone(), node: to.clone() });
-            }
         }
         Ok(())
+    }
+
+    /// Checks that no earlier copy of the volumes of `owner` is in the way on the node `to`. A standby cannot wait for an operator, so it
+    /// sets an orphan aside, unless that is about to be deleted.
+    pub(super) fn check_room(
+        &self,
+        owner: &VolumeOwner,
+        to: &Name,
+        is_to_standby: bool,
+    ) -> Result<(), VolumeRejection> {
+        let is_in_the_way = |other: &VolumeRecord| {
+            other.node == *to
+                && (!is_to_standby || other.usage == Usage::Removing || other.is_unrecorded())
+                && self.volumes.attached(owner).any(|record| record.id == other.id)
+        };
+        match self.volumes.of(owner).iter().any(is_in_the_way) {
+            true => Err(VolumeRejection::CopyThere { owner: owner.clone(), node: to.clone() }),
+            false => Ok(()),
+        }
     }
 
     /// True if `replica` must be stopped for the cutover of a move, or for a restore.
@@ -200,6 +236,9 @@ impl State {
     /// Returns the state as if `owner` had moved to the node `to`, for the decision whether the replicas can run there.
     pub(crate) fn with_volumes_on(&self, owner: &VolumeOwner, to: &Name) -> Self {
         let mut next = self.clone();
+        if let Some(standby) = self.standby_on(owner, to) {
+            next.standbys.remove(&standby);
+        }
         for owner in self.moving_with(owner) {
             for replica in next.placed_replicas(&owner) {
                 next.placed.remove(next.version, &replica);
@@ -222,18 +261,25 @@ impl State {
         Effect::Basis
     }
 
-    /// Pins the replicas to the node that has the new copies of their volumes. The originals are orphaned.
+    /// Pins the replicas to the node that has the new copies of their volumes. The originals are orphaned. After a failover, the copies
+    /// have the writes up to `copied_at`, if that is known.
     pub(super) fn complete_move(
         &mut self,
         version: StateVersion,
         at: Timestamp,
         replica: &ReplicaId,
         number: StateVersion,
+        copied_at: Option<Timestamp>,
     ) -> Effect {
-        let Some(VolumeMove { owner, owners, from, to, epochs, .. }) = self.take_move(replica, number) else {
-            return Effect::Nothing;
+        let Some(running) = self.take_move(replica, number) else { return Effect::Nothing };
+        let VolumeMove { owner, owners, from, to, epochs, standby, is_failover, .. } = running;
+        let users = self.volume_users(&owners);
+        let standby = standby.and_then(|id| self.standbys.remove(&id));
+        let reason = match standby {
+            Some(_) if is_failover => OrphanReason::FailedOver,
+            Some(_) => OrphanReason::SwitchedOver,
+            None => OrphanReason::Outdated,
         };
-        let users: BTreeSet<ReplicaId> = owners.iter().flat_map(|owner| self.placed_replicas(owner)).collect();
         let switch_copies = |records: &mut Vec<VolumeRecord>| {
             // An earlier copy there may have been reported since the move began. It is gone, or this one could not have been made.
             records.retain(|record| record.node != to || !epochs.contains_key(&record.id));
@@ -249,7 +295,7 @@ impl State {
                     store: record.store.clone(),
                     ..copy
                 });
-                record.orphan(at, OrphanReason::Outdated);
+                record.orphan(at, reason);
             }
             records.extend(copies);
         };
@@ -264,7 +310,14 @@ impl State {
             self.lose_attempt(at, user, "its volumes have moved");
         }
         self.forget_units(&users.iter().chain([replica]).map(|user| user.service.clone()).collect());
-        self.log(at, EventDetails::Volume(VolumeEvent::Moved { owner, from, to }));
+        if is_failover {
+            let until = standby.and_then(|standby| standby.outage).map_or(at, |outage| outage.writes_until);
+            self.log(at, EventDetails::Volume(VolumeEvent::FailedOver { owner, from, to, since: copied_at, until }));
+            // The history of a store branches off here.
+            self.reseed(version, at, &replica.service);
+        } else {
+            self.log(at, EventDetails::Volume(VolumeEvent::Moved { owner, from, to }));
+        }
         Effect::Basis
     }
 
@@ -297,7 +350,10 @@ impl State {
 
     /// Makes the originals of an aborted move newer than any copy that it has left. Returns the event.
     fn resume_originals(&mut self, at: Timestamp, aborted: VolumeMove, reason: MoveAbort) -> EventDetails {
-        let VolumeMove { owner, owners, from, to, epochs, .. } = aborted;
+        let VolumeMove { owner, owners, from, to, epochs, standby, .. } = aborted;
+        if let Some(standby) = standby.and_then(|id| self.standbys.get_mut(&id)) {
+            standby.aborted_at = Some(at);
+        }
         owners.iter().for_each(|owner| self.distrust_reports(owner, at));
         let is_original = |record: &VolumeRecord| record.node == from && epochs.contains_key(&record.id);
         // Another service may have taken them over.
@@ -333,7 +389,7 @@ impl State {
 
     /// Adds the volumes that a node sends or fetches to its config.
     pub(super) fn fill_volume_moves(&self, config: &mut NodeConfig) {
-        for VolumeMove { owners, from, to, epochs, cutover, .. } in self.moves.values() {
+        for VolumeMove { owners, from, to, epochs, cutover, standby, .. } in self.moves.values() {
             let records =
                 owners.iter().flat_map(|owner| self.volumes.attached(owner).map(move |record| (owner, record)));
             for (owner, record) in records {
@@ -350,7 +406,7 @@ impl State {
                         cutover: cutover.is_some(),
                     };
                     config.sends.insert(record.id, send);
-                } else if *to == config.node {
+                } else if *to == config.node && standby.is_none() {
                     let url = self.agent_url(from).map(|url| url.to_string()).unwrap_or_default();
                     config.fetches.insert(record.id, VolumeFetch { from: from.clone(), url, epoch, owner, key });
                 }

@@ -56,7 +56,8 @@ impl State {
     fn steps_with_data(&self, owner: &VolumeOwner, is_gone: bool) -> Vec<String> {
         if self.intact_siblings(owner) == 0 {
             let outdated = self.outdated_copy_hint(owner).filter(|_| is_gone);
-            return self.restore_hint(owner).into_iter().chain(outdated).collect();
+            let standby = self.failover_hint(owner).filter(|_| is_gone);
+            return standby.into_iter().chain(self.restore_hint(owner)).chain(outdated).collect();
         }
         let (intact, gone) = self.siblings(owner);
         vec![match intact.as_slice() {
@@ -125,12 +126,18 @@ impl State {
         let current = self.volumes.attached(owner).find(is_gone)?;
         let copies = self.volumes.of(owner).iter().filter(|copy| {
             copy.id == current.id
-                && copy.orphan_reason() == Some(OrphanReason::Outdated)
+                && matches!(
+                    copy.orphan_reason(),
+                    Some(OrphanReason::Outdated | OrphanReason::FailedOver | OrphanReason::SwitchedOver)
+                )
                 && copy.fault != Some(VolumeFault::Missing)
                 && self.is_available(&copy.node)
         });
         let node = &copies.max_by_key(|copy| copy.epoch)?.node;
-        Some(format!("`icefield volume use {owner} {node} --allow-outdated` continues with an older copy"))
+        // Without the ID, the command would mean the standby.
+        let has_standby = self.standby_of(owner).is_some_and(|(_, standby)| standby.node == *node);
+        let id = if has_standby { format!(" --id {}", current.id) } else { String::new() };
+        Some(format!("`icefield volume use {owner} {node}{id} --allow-outdated` continues with an older copy"))
     }
 
     fn cause<'a>(&'a self, owner: &VolumeOwner, record: &'a VolumeRecord) -> Option<Cause<'a>> {

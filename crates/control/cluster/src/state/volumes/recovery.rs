@@ -40,6 +40,7 @@ impl State {
         }
         // Only the nodes' disks record the outcome of these moves.
         self.moves.clear();
+        self.end_outages(|_| true);
         self.backups.forget_work();
         // New machines know no more than the state.
         let has_only_new_machines = self.standby.is_some() && self.nodes.values().all(|node| node.removed);

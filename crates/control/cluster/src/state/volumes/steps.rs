@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, StateVersion, VolumeChoice, VolumeDetach, VolumeFault, VolumeOwner, VolumeRemoval};
 use icefield_placement::{Change, ChangeKind, ReplicaId};
-use icefield_plan::{Epoch, Preparation, VolumeId};
+use icefield_plan::{Epoch, Preparation, StandbyId, VolumeId};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::attach::{declared_unit, unit_in};
 use super::stores::check_immutable;
-use super::{MoveAbort, Usage, VolumeRecord};
+use super::{MoveAbort, Standby, Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
@@ -49,6 +49,25 @@ pub enum VolumeStep {
         replica: ReplicaId,
         /// The [`super::VolumeMove::number`].
         number: StateVersion,
+        /// The time up to which a standby that has failed over has all writes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        copied_at: Option<Timestamp>,
+    },
+    /// Records, changes or drops a standby.
+    SetStandby {
+        /// The version of the state that this was decided from.
+        seen: StateVersion,
+        /// The standby's ID.
+        id: StandbyId,
+        /// Its record; `None` to drop it.
+        standby: Option<Box<Standby>>,
+    },
+    /// Begins to move volumes to their standby, without the writes since its last copy.
+    FailOver {
+        /// The version of the state that this was decided from.
+        seen: StateVersion,
+        /// An owner of the volumes.
+        owner: VolumeOwner,
     },
     /// Aborts a move.
     AbortMove {
@@ -106,12 +125,21 @@ impl State {
     ) -> Result<Effect, Rejection> {
         match step {
             VolumeStep::Release { owner } => self.release_volumes(version, at, &owner),
+            VolumeStep::Use(choice) if self.chooses_standby(&choice)? => self.fail_over(version, at, &choice.owner),
             VolumeStep::Use(choice) => self.use_volumes(version, at, &choice),
             VolumeStep::Detach(detach) => self.allow_detach(at, detach),
             VolumeStep::Remove(removal) => self.remove_volumes(&removal),
             VolumeStep::Move { owner, node } => self.begin_move(version, at, &owner, node),
             VolumeStep::BeginCutover { replica, number } => Ok(self.begin_cutover(at, &replica, number)),
-            VolumeStep::CompleteMove { replica, number } => Ok(self.complete_move(version, at, &replica, number)),
+            VolumeStep::CompleteMove { replica, number, copied_at } => {
+                Ok(self.complete_move(version, at, &replica, number, copied_at))
+            }
+            VolumeStep::SetStandby { seen, id, standby } => {
+                self.check_basis(seen).map(|()| self.set_standby(at, id, standby.map(|standby| *standby)))
+            }
+            VolumeStep::FailOver { seen, owner } => {
+                self.check_basis(seen).and_then(|()| self.fail_over(version, at, &owner))
+            }
             VolumeStep::AbortMove { replica, number, reason } => Ok(self.abort_move(at, &replica, number, reason)),
             VolumeStep::Admit { seen, replica } => self.check_basis(seen).map(|()| self.admit_member(at, &replica)),
             VolumeStep::Retire { seen, replica } => {

@@ -83,9 +83,17 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
         Ok::<_, ApiError>(total)
     };
     let (here, there) = futures_util::future::try_join(measure(&from), measure(node)).await?;
-    if there.free <= here.size {
+    let has_copy = state.standby_of(owner).is_some_and(|(_, standby)| standby.node == *node);
+    if there.free <= here.size && !has_copy {
         let message = format!("the volumes of {owner} need {}, but {node} has only {} free", here.size, there.free);
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
-    Ok(VolumeMovePreview { schema: SCHEMA, from, size: here.size, free: there.free, runs, sharing })
+    Ok(VolumeMovePreview {
+        schema: SCHEMA,
+        from,
+        size: if has_copy { Bytes::default() } else { here.size },
+        free: there.free,
+        runs,
+        sharing,
+    })
 }

@@ -63,7 +63,6 @@ impl Drop for CaptureDirectories {
 }
 
 fn delete(capture: &Path) -> io::Result<()> {
-    // This is only a shortcut, for snapshots.
-    let _ = btrfs::delete_subvolume(&VolumeDir::new(capture).data());
+    btrfs::delete_tree(&VolumeDir::new(capture).data())?;
     remove_tree(capture)
 }

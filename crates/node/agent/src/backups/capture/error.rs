@@ -13,7 +13,7 @@ use crate::backups::dump::DumpError;
 pub(crate) enum CaptureError {
     #[error("{0} is missing, damaged or not mounted on this node; see `icefield status`")]
     Unavailable(VolumeId),
-    #[error("{0} was replaced or removed during the backup; try again")]
+    #[error("{0} was replaced or removed during the copy; try again")]
     Replaced(VolumeId),
     #[error("{0} is still being restored from a dump; try again when its replica is healthy")]
     Loading(VolumeId),
@@ -25,7 +25,7 @@ pub(crate) enum CaptureError {
     )]
     NoSpace { needed: Bytes, available: Bytes },
     #[error(
-        "cannot get a consistent copy within a pause of {}s; back up a dump(), or keep volumes on btrfs",
+        "cannot get a consistent copy within a pause of {}s; keep volumes on btrfs, or for a backup, declare a dump()",
         FREEZE_LIMIT.as_secs()
     )]
     TooSlow,

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use icefield_api::CaptureMethod;
 use icefield_archive::{Mirror, reflink_tree};
 use icefield_fs::untrusted::{Handle, disk_usage};
+use icefield_plan::VolumeId;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::freeze::FreezeError;
 use icefield_spec::Bytes;
 use rustix::fs::{ioctl_ficlone, syncfs};
@@ -38,18 +40,7 @@ pub(super) struct FileCapture {
 impl FileCapture {
     /// Fills the capture directories, and returns the method that did.
     pub(super) fn run(&self) -> Result<CaptureMethod, CaptureError> {
-        let CaptureDirectories { dirs, volumes, .. } = &self.directories;
-        let open = |id| Handle::open(&dirs.volume(id).data());
-        let roots = volumes.iter().copied().map(open).collect::<io::Result<Vec<_>>>()?;
-        let method = self.use_best_method()?;
-        // An import replaces the directory, and deletes the files of the old one without being a writer.
-        let inode = |root: &Handle| (root.metadata().dev(), root.metadata().ino());
-        for (&id, root) in volumes.iter().zip(&roots) {
-            if !open(id).is_ok_and(|current| inode(&current) == inode(root)) {
-                return Err(CaptureError::Replaced(id));
-            }
-        }
-        Ok(method)
+        unreplaced(&self.directories.dirs, &self.directories.volumes, || self.use_best_method())
     }
 
     fn use_best_method(&self) -> Result<CaptureMethod, CaptureError> {
@@ -75,16 +66,8 @@ impl FileCapture {
 
     fn can_snapshot(&self) -> io::Result<bool> {
         for (volume, _) in self.directories.pairs() {
-            if !btrfs::is_subvolume(&volume.data()) {
+            if !btrfs::can_snapshot(&volume.data(), &|| self.check(None))? {
                 return Ok(false);
-            }
-            // Any user can create a nested subvolume, which would be empty in the snapshot.
-            let root = Handle::open(&volume.data())?;
-            for entry in root.walk()? {
-                self.check(None)?;
-                if entry?.1.metadata().dev() != root.metadata().dev() {
-                    return Ok(false);
-                }
             }
         }
         Ok(true)
@@ -169,12 +152,35 @@ impl FileCapture {
     }
 
     fn without_writers(&self, copy: impl FnOnce(Option<Instant>) -> io::Result<()>) -> Result<(), CaptureError> {
-        self.capturer.without_writers(&self.directories.volumes, &self.cancelled, copy)
+        let duration = self.capturer.without_writers(&self.directories.volumes, &self.cancelled, copy)?;
+        if !duration.is_zero() {
+            tracing::info!(?duration, "paused for a backup");
+        }
+        Ok(())
     }
 }
 
+/// Runs `capture`, and fails if the directory of one of `volumes` was replaced meanwhile. An import does that, and deletes the files of the
+/// old one without being a writer.
+pub(crate) fn unreplaced<T>(
+    dirs: &DataDir,
+    volumes: &[VolumeId],
+    capture: impl FnOnce() -> Result<T, CaptureError>,
+) -> Result<T, CaptureError> {
+    let open = |id| Handle::open(&dirs.volume(id).data());
+    let roots = volumes.iter().copied().map(open).collect::<io::Result<Vec<_>>>()?;
+    let captured = capture()?;
+    let inode = |root: &Handle| (root.metadata().dev(), root.metadata().ino());
+    for (&id, root) in volumes.iter().zip(&roots) {
+        if !open(id).is_ok_and(|current| inode(&current) == inode(root)) {
+            return Err(CaptureError::Replaced(id));
+        }
+    }
+    Ok(captured)
+}
+
 /// Repeats `attempt` if its freeze was disturbed.
-fn retry(mut attempt: impl FnMut() -> Result<(), CaptureError>) -> Result<(), CaptureError> {
+pub(crate) fn retry(mut attempt: impl FnMut() -> Result<(), CaptureError>) -> Result<(), CaptureError> {
     for _ in 0..MAX_RETRIES {
         match attempt() {
             Err(CaptureError::Freeze(FreezeError::Disturbed)) => std::thread::sleep(RETRY_DELAY),

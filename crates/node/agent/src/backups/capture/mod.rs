@@ -27,12 +27,13 @@ use tokio_util::sync::CancellationToken;
 use self::directory::CaptureDirectories;
 pub(crate) use self::error::CaptureError;
 use self::files::FileCapture;
+pub(crate) use self::files::{retry, unreplaced};
 pub(crate) use self::gate::{Activity, VolumeGate};
 use super::dump::{DumpError, ReplicaCommand, store_stream, store_tar};
 use crate::volumes::VolumeStore;
 
 /// The longest time for which a replica is frozen.
-const FREEZE_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const FREEZE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Captures the volumes of this node. Dropping a future cancels its capture.
 #[derive(Debug, Clone)]

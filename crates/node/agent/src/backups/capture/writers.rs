@@ -17,16 +17,17 @@ use super::{Activity, CaptureError, Capturer, FREEZE_LIMIT};
 const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Capturer {
-    /// Runs `copy` while nothing writes to `volumes`. It gets the time at which the writers are thawed, if there are any. This blocks.
+    /// Runs `copy` while nothing writes to `volumes`. It gets the time at which the writers are thawed, if there are any. Returns how
+    /// long they were frozen. This blocks.
     ///
     /// # Errors
     /// `copy` has failed, or the writers did not stay frozen until it returned.
-    pub(super) fn without_writers(
+    pub(crate) fn without_writers(
         &self,
         volumes: &[VolumeId],
         cancelled: &CancellationToken,
         copy: impl FnOnce(Option<Instant>) -> io::Result<()>,
-    ) -> Result<(), CaptureError> {
+    ) -> Result<Duration, CaptureError> {
         let dirs = self.store.dirs();
         let entered = cancelled.run_until_cancelled(self.gate.enter(volumes, Activity::Freeze));
         let _permit = Handle::current().block_on(entered).ok_or_else(cancellation)?;
@@ -39,15 +40,15 @@ impl Capturer {
         }
         let replicas: Vec<_> = writers(dirs, volumes)?.into_iter().map(|(replica, _)| replica).collect();
         if replicas.is_empty() {
-            return Ok(copy(None)?);
+            return Ok(copy(None).map(|()| Duration::ZERO)?);
         }
         let _turn = self.freezing.lock();
         let start = Instant::now();
         let freeze = Freeze::begin(&self.shim, &replicas, FREEZE_LIMIT)?;
         let copied = copy(Some(start + FREEZE_LIMIT));
         freeze.end()?;
-        tracing::info!(replicas = replicas.len(), duration = ?start.elapsed(), "paused for a backup");
-        copied.map_err(|error| if start.elapsed() >= FREEZE_LIMIT { CaptureError::TooSlow } else { error.into() })
+        copied.map_err(|error| if start.elapsed() >= FREEZE_LIMIT { CaptureError::TooSlow } else { error.into() })?;
+        Ok(start.elapsed())
     }
 }
 
