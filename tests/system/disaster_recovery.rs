@@ -154,6 +154,38 @@ mod platforms {
     }
 
     #[test]
+    fn a_new_recovery_key_restores_old_backups_and_the_old_key_opens_no_new_one() {
+        let mut cluster = backed_up_cluster();
+        cluster.join(&["n1"]);
+        let ok = |cluster: &LocalCluster, command: &str| cluster.environment.ok(command.split(' '));
+        let declared = fs::read_to_string(cluster.environment.path("icefield.star")).unwrap();
+        let database = "service('db', run = exec(['sleep', '1000']), volumes = {'data': volume()})";
+        cluster.environment.write("icefield.star", &format!("{declared}\n{database}"));
+        ok(&cluster, "apply --yes");
+        ok(&cluster, "backup create db/0");
+        let repositories = || cluster.environment.json(["backup", "list", "db/0", "--json"])["repositories"].take();
+        let old = repositories()[0]["snapshots"][0]["id"].take();
+
+        ok(&cluster, "cluster recovery-key --rotate new.key");
+        assert_eq!(ok(&cluster, "cluster recovery-key"), shell(&cluster, "cat new.key"));
+        wait_for("a new repository", || repositories()[1].is_object() && repositories()[0]["snapshots"][0].is_object());
+        let opens = |key: &str, repository: &str| {
+            let password = RecoveryKey::parse(&shell(&cluster, &format!("cat {key}"))).unwrap().password(repository);
+            let restic = format!("restic --no-cache --no-lock -r target/{repository} snapshots");
+            shell(&cluster, &format!("RESTIC_PASSWORD={} {restic} || echo refused", password.text().unwrap()))
+                != "refused\n"
+        };
+        let new = repositories()[0]["id"].take();
+        assert_eq!(["recovery.key", "new.key"].map(|key| opens(key, new.as_str().unwrap())), [false, true]);
+        ok(&cluster, &format!("backup restore db/0 --yes --snapshot {}", old.as_str().unwrap()));
+
+        ok(&cluster, "cluster backup");
+        cluster.kill("s1");
+        assert_fails(&restore(&mut cluster, "recovery.key"), "was replaced by the key");
+        assert_has(&restore(&mut cluster, "new.key").stdout, &["downloaded snapshot", "restored"]);
+    }
+
+    #[test]
     fn a_missing_or_damaged_repository_raises_a_condition() {
         let mut cluster = backed_up_cluster();
         shell(&cluster, "mv target/control-plane elsewhere");

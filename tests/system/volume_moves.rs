@@ -236,8 +236,8 @@ fn a_standby_takes_over_from_a_drained_node_and_from_a_dead_one() {
     let last_state = shop.cluster.environment.path("");
     fs::hard_link(original.join("log"), last_state.join("log")).unwrap();
     shop.ok(&["node", "drain", &home, "--yes"]);
-    let (node, switched) = shop.home("db");
-    assert_eq!(node, other);
+    shop.cluster.until("it has switched over", &["status", "--json"], |status| replica(status, "db")["node"] == other);
+    let switched = shop.home("db").1;
     let drained = complete(&last_state);
     assert!(drained > 0 && complete(&switched) >= drained);
     shop.ok(&["node", "uncordon", &home]);

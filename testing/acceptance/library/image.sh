@@ -1,4 +1,4 @@
-# Writes a layer for a BusyBox image to stdout, made of this machine's packages. Arguments: some of postgres, patroni, valkey, weed and gitea.
+# Writes a layer for a BusyBox image to stdout, made of this machine's packages. Arguments: some of postgres, postgres17, patroni, valkey, weed and gitea.
 # It assembles the layer in the working directory.
 # shellcheck shell=sh
 
@@ -9,10 +9,20 @@ add_programs() {
 
 add_postgres() {
   home=$(printf '%s\n' /usr/lib/postgresql/* | tail -1)
-  add_programs "$home"/bin/* "$home/lib/amcheck.so" "$home/lib/dict_snowball.so" "$home/lib/libpqwalreceiver.so" "$home/lib/plpgsql.so"
+  add_programs "$home"/bin/* "$home/lib/amcheck.so" "$home/lib/dict_snowball.so" "$home/lib/libpqwalreceiver.so" "$home/lib/plpgsql.so" \
+    "$home/lib/tcn.so"
   cp -r --parents /usr/share/postgresql /usr/lib/locale/C.utf8 .
   mkdir -p usr/share/zoneinfo usr/bin
   ln -s "$home/bin/psql" usr/bin/psql
+}
+
+add_postgres17() {
+  home=$(realpath "$TOOLS/postgres")
+  add_programs "$home"/bin/initdb "$home"/bin/pg_* "$home"/bin/postgres "$home"/bin/psql "$home"/bin/vacuumdb \
+    "$home/lib/amcheck.so" "$home/lib/dict_snowball.so" "$home/lib/plpgsql.so"
+  cp -r --parents "$home/share" /usr/lib/locale/C.utf8 .
+  mkdir -p usr/lib/postgresql
+  ln -s "$home" usr/lib/postgresql/17
 }
 
 # Python ignores its bytecode unless the timestamps are preserved.

@@ -31,7 +31,7 @@ mod watchdog;
 
 pub use gateways::GatewayFleet;
 pub use hosting::Hosting;
-pub use machine::{Machine, Network, Shell, System, faketime};
+pub use machine::{Machine, Network, Shell, System, faketime, tools};
 pub use operation::{BackupFault, Operation, Target, build_next_release};
 pub use scenario::Scenario;
 pub use wait::wait_for;

@@ -16,8 +16,14 @@ impl Repositories {
     pub(crate) fn save(&mut self, repository: RepositoryId, volume: VolumeId, content: u64, now: u64) {
         let id: SnapshotId = format!("{:064x}", self.contents.len()).parse().expect("a snapshot ID");
         self.contents.insert(id.clone(), content);
-        let snapshot =
-            BackupSnapshot { id, time: Timestamp::from_millis(now), volume, method: CaptureMethod::Copy, size: None };
+        let snapshot = BackupSnapshot {
+            id,
+            time: Timestamp::from_millis(now),
+            volume,
+            method: CaptureMethod::Copy,
+            size: None,
+            wal: None,
+        };
         self.snapshots.entry(repository).or_default().insert(0, snapshot);
     }
 

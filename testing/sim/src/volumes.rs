@@ -9,7 +9,7 @@ use icefield_api::{
 use icefield_plan::{BackupAction, BackupTaskId, Epoch, NodeConfig, PlannedStandby, ReplicaId, StandbyId, VolumeId};
 use icefield_spec::{Millis, Name, Timestamp};
 
-use crate::invariants::volumes::{Content, Writes};
+use crate::invariants::volumes::{VolumeContent, Writes};
 use crate::repositories::Repositories;
 
 /// The time that a pre-copy takes, and a final pass, in milliseconds.
@@ -20,7 +20,7 @@ const ROUND: u64 = 1_500;
 /// The volumes on a machine's disk, each with the number of the writes to it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
-    volumes: BTreeMap<VolumeId, (VolumeMetadata, Content)>,
+    volumes: BTreeMap<VolumeId, (VolumeMetadata, VolumeContent)>,
     /// The last complete copy of each standby.
     standbys: BTreeMap<StandbyId, Round>,
     /// The rounds that are being received. They do not survive a power cut.
@@ -28,7 +28,7 @@ pub(crate) struct Disk {
     /// The pre-copies: the time when they began, and whether they have caught up. They do not survive a power cut.
     precopying: BTreeMap<(VolumeId, Epoch), (u64, bool)>,
     /// The final passes in progress: the content, and the time when they began. They do not survive a power cut.
-    copying: BTreeMap<(VolumeId, Epoch), (Content, u64)>,
+    copying: BTreeMap<(VolumeId, Epoch), (VolumeContent, u64)>,
     /// The results of backup tasks. After a power cut, the tasks run again.
     finished_tasks: BTreeMap<BackupTaskId, BackupTaskState>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct SharedVolumes {
     pub(crate) repositories: Repositories,
     /// The copies that their nodes are asked to delete.
     pub(crate) deletions: BTreeSet<(Name, VolumeId, Epoch)>,
-    offers: BTreeMap<(Name, VolumeId, Epoch), Content>,
+    offers: BTreeMap<(Name, VolumeId, Epoch), VolumeContent>,
     /// The last round that the source of each standby has offered.
     rounds: BTreeMap<(Name, StandbyId), Round>,
 }
@@ -49,7 +49,7 @@ pub(crate) struct SharedVolumes {
 #[derive(Debug, Clone)]
 struct Round {
     time: u64,
-    volumes: BTreeMap<VolumeId, (Epoch, Content)>,
+    volumes: BTreeMap<VolumeId, (Epoch, VolumeContent)>,
     /// The epochs of the switchover that was in progress.
     switchover: Option<BTreeMap<VolumeId, Epoch>>,
 }
@@ -160,7 +160,7 @@ impl Disk {
                     continue;
                 }
                 let (copied, content) = copy.volumes[volume];
-                let content = Content { has_failed_over: content.has_failed_over || copied != *epoch, ..content };
+                let content = VolumeContent { has_failed_over: content.has_failed_over || copied != *epoch, ..content };
                 let listed = planned.volumes[volume].clone();
                 let metadata = VolumeMetadata::new(*volume, *epoch, listed.owner, listed.key);
                 if let Some((older, content)) = self.volumes.insert(*volume, (metadata, content)) {
@@ -194,15 +194,17 @@ impl Disk {
             self.finished_tasks.entry(*id).or_insert_with(|| {
                 match &task.action {
                     BackupAction::Backup { volume, .. } => {
-                        repositories.save(task.repository, *volume, self.volumes[volume].1.writes, now);
+                        repositories.save(task.repository.id, *volume, self.volumes[volume].1.writes, now);
                     }
                     BackupAction::Restore { snapshot, volume, .. } => {
                         let metadata = VolumeMetadata::new(*volume, Epoch::FIRST, task.owner.clone(), task.key.clone());
-                        self.volumes.entry(*volume).or_insert((metadata, Content::new(repositories.content(snapshot))));
+                        self.volumes
+                            .entry(*volume)
+                            .or_insert((metadata, VolumeContent::new(repositories.content(snapshot))));
                     }
                     BackupAction::Verify | BackupAction::List => {}
                 }
-                BackupTaskState::Done { snapshots: repositories.list(task.repository) }
+                BackupTaskState::Done { snapshots: repositories.list(task.repository.id) }
             });
         }
     }
@@ -247,7 +249,7 @@ impl Disk {
     }
 
     /// Writes metadata, if there is any, and returns the content of its volume.
-    fn set(&mut self, metadata: Option<VolumeMetadata>) -> Option<Content> {
+    fn set(&mut self, metadata: Option<VolumeMetadata>) -> Option<VolumeContent> {
         let metadata = metadata?;
         let content = self.volumes.get(&metadata.id).map(|(_, content)| *content).unwrap_or_default();
         self.volumes.insert(metadata.id, (metadata, content));

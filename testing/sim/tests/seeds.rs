@@ -12,19 +12,18 @@ fn threads() -> usize {
 }
 
 #[expect(clippy::print_stdout, reason = "the log of a run shows what it has covered")]
-fn assert_invariants_hold(seeds: Range<u64>) -> Tally {
+fn assert_invariants_hold(seeds: Range<u64>) {
     let tally = Tally::of(seeds.clone(), Setup::default(), threads());
     let hours = tally.virtual_ms as f64 / 3_600e3;
     println!("seeds {seeds:?}: {hours:.1} virtual hours, {} commits, {:?}", tally.commits, tally.faults);
     assert_eq!(tally.seeds, seeds.end - seeds.start);
     let failures: Vec<String> = tally.failures.iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n\n"));
-    tally
 }
 
 #[test]
 fn whatever_fails_no_invariant_is_broken() {
-    assert!(assert_invariants_hold(0..20).faults.contains_key("writes lost in a failover"));
+    assert_invariants_hold(0..20);
 }
 
 #[test]

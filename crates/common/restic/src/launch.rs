@@ -48,6 +48,7 @@ pub(crate) enum Subcommand {
     FindDuplicates,
     Check,
     Unlock,
+    MasterKey,
 }
 
 impl Subcommand {
@@ -63,6 +64,7 @@ impl Subcommand {
             Self::FindDuplicates => &["prune", "--dry-run", "--verbose"],
             Self::Check => &["check", "--quiet"],
             Self::Unlock => &["unlock"],
+            Self::MasterKey => &["cat", "masterkey", "--no-lock", "--no-cache"],
         }
     }
 }

@@ -18,9 +18,11 @@ pub mod rest;
 mod sandbox;
 #[cfg(test)]
 mod system;
+mod wal;
 
 pub use error::{ResticError, ResticErrorKind};
 pub use location::{Location, repository_url};
 pub use monitor::Progress;
 pub use repository::{BackupSummary, Labels, Repository, Snapshot};
 pub use sandbox::Sandbox;
+pub use wal::{WalArchive, WalChain, WalContent, WalFile, WalKey, delete_wal_before};

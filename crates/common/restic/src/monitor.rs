@@ -98,6 +98,7 @@ async fn follow(
                     report(*progress.insert(Progress { done: status.bytes_done, total: status.total_bytes }));
                 }
                 _ if line.is_empty() => {}
+                _ if subcommand == Subcommand::MasterKey && !line.contains(r#""encrypt":"#) => {}
                 _ if subcommand == Subcommand::FindDuplicates && !line.starts_with("duplicates:") => {}
                 _ => output = line,
             },

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::launch::{Invocation, Launcher, Subcommand, create_directory};
 use crate::monitor::supervise;
-use crate::{Location, Progress, ResticError, ResticErrorKind, Sandbox};
+use crate::{Location, Progress, ResticError, ResticErrorKind, Sandbox, WalKey};
 
 /// A restic repository. Each run of restic spends about half a second on deriving its key.
 pub struct Repository {
@@ -21,7 +21,7 @@ pub struct Repository {
 /// The metadata of a new snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Labels {
-    /// The origin of the data. Retention applies to each host separately.
+    /// The origin of the data.
     pub host: String,
     /// The time of the data. Each backup of a host must have another one.
     pub time: Timestamp,
@@ -168,8 +168,7 @@ impl Repository {
         Ok(snapshots)
     }
 
-    /// Deletes the snapshots that `keep` does not select, and the data that only they use. The snapshots of all hosts form one series, but
-    /// the newest of each host stays: a volume that has started empty must not push out all that its predecessor had.
+    /// Deletes the snapshots that `keep` does not select, and the data that only they use.
     ///
     /// Deletes nothing while the repository is locked, as it is for 30 minutes after a machine has died. The next call catches up.
     ///
@@ -188,16 +187,13 @@ impl Repository {
     async fn forget_expired(&self, keep: &Retention) -> Result<(), ResticError> {
         #[derive(serde::Deserialize)]
         struct Selection {
-            keep: Option<Vec<Snapshot>>,
             remove: Option<Vec<Snapshot>>,
         }
         let rules = keep.rules().map(|(period, count)| format!("--keep-{period}={count}"));
         let invocation = Invocation::new(Subcommand::Forget).args(["--dry-run", "--json", "--group-by="]).args(rules);
         let [selection]: [Selection; 1] = parse(&self.run(invocation).await?)?;
-        let [kept, removed] = [selection.keep, selection.remove].map(Option::unwrap_or_default);
-        let has_newer =
-            |old: &&Snapshot| kept.iter().chain(&removed).any(|new| new.host == old.host && new.time > old.time);
-        let expired: Vec<&String> = removed.iter().filter(has_newer).map(|snapshot| &snapshot.id).collect();
+        let removed = selection.remove.unwrap_or_default();
+        let expired: Vec<&String> = removed.iter().map(|snapshot| &snapshot.id).collect();
         if !expired.is_empty() {
             self.run(Invocation::new(Subcommand::Forget).args(["--prune", "--"]).args(expired)).await?;
         }
@@ -256,6 +252,16 @@ impl Repository {
     /// The repository is damaged, in use, or cannot be read.
     pub async fn check(&self) -> Result<(), ResticError> {
         self.run(Invocation::new(Subcommand::Check)).await.map(drop)
+    }
+
+    /// Returns the key of the repository's WAL. It derives from the master key, and so outlasts a change of the password.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn wal_key(&self) -> Result<WalKey, ResticError> {
+        let line = self.run(Invocation::new(Subcommand::MasterKey)).await?;
+        let key = line.split_once(r#""encrypt":"#).and_then(|(_, rest)| rest.split('"').nth(1));
+        key.map(WalKey::derive).ok_or_else(|| ResticError::other("parse restic's output", "it has no master key"))
     }
 
     async fn run(&self, invocation: Invocation) -> Result<String, ResticError> {

@@ -51,7 +51,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn only_changed_files_are_read_and_retention_spares_the_newest_of_each_host() {
+async fn only_changed_files_are_read_and_retention_spans_all_hosts() {
     let fixture = Fixture::new().await;
     let rows = fixture.path("data/rows");
     fs::write(fixture.path("data/constant"), "x").unwrap();
@@ -66,10 +66,10 @@ async fn only_changed_files_are_read_and_retention_spares_the_newest_of_each_hos
     let summary = fixture.backup("new", 3).await.unwrap();
     assert_eq!((summary.files, summary.unchanged_files), (2, 1), "neither size nor mtime reveals the change");
 
-    fixture.repository.apply_retention(&Retention { last: 1, ..Retention::NONE }).await.unwrap();
+    fixture.repository.apply_retention(&Retention { last: 2, ..Retention::NONE }).await.unwrap();
     let kept = fixture.repository.snapshots().await.unwrap().into_iter();
     let kept: Vec<_> = kept.map(|own| Labels { host: own.host, time: own.time, tags: own.tags }).collect();
-    assert_eq!(kept, [labels("lost", 1), labels("new", 3)]);
+    assert_eq!(kept, [labels("new", 2), labels("new", 3)]);
     fixture.repository.restore(&summary.snapshot, &fixture.path("out")).await.unwrap();
     assert_eq!(fs::read_to_string(fixture.path("out/data/rows")).unwrap(), "two");
 }

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use super::{ClusterKey, KeyId, VaultError, random};
 
-/// The one key that opens all backups of a cluster. It is created with the first cluster key, and outlives rotations and restores.
+/// The one key that opens all backups of a cluster. It is created with the first cluster key, and outlives that key's rotations and restores.
 #[derive(Clone)]
 pub struct RecoveryKey(Zeroizing<[u8; 32]>);
 
@@ -20,6 +20,9 @@ pub struct RecoveryEnvelope {
     pub id: KeyId,
     recovery_key: String,
     cluster_key: String,
+    /// The recovery keys that it has replaced, oldest first, wrapped with the cluster key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<String>,
 }
 
 /// An error from restoring the secrets of a backup.
@@ -88,15 +91,16 @@ impl RecoveryKey {
         HEXLOWER.encode(&*self.derive("icefield-restic", repository)).into_bytes().into()
     }
 
-    /// Wraps this key and `cluster_key` with each other.
+    /// Wraps this key and `cluster_key` with each other, and the `former` recovery keys with the latter.
     ///
     /// # Errors
     /// The system RNG failed.
-    pub fn envelope(&self, cluster_key: &ClusterKey) -> Result<RecoveryEnvelope, VaultError> {
+    pub fn envelope(&self, cluster_key: &ClusterKey, former: &[Self]) -> Result<RecoveryEnvelope, VaultError> {
         Ok(RecoveryEnvelope {
             id: self.id(),
             recovery_key: cluster_key.wrap(Self::CONTEXT, &*self.0)?,
             cluster_key: self.wrapping_key().wrap(Self::CONTEXT, cluster_key.to_text().as_bytes())?,
+            former: former.iter().map(|key| cluster_key.wrap(Self::CONTEXT, &*key.0)).collect::<Result<_, _>>()?,
         })
     }
 
@@ -126,13 +130,19 @@ impl fmt::Debug for RecoveryKey {
 }
 
 impl RecoveryEnvelope {
-    /// Opens the recovery key.
+    /// Returns the generation of the recovery key, which is the number of its rotations.
+    pub const fn generation(&self) -> usize {
+        self.former.len()
+    }
+
+    /// Opens the recovery key of a generation.
     ///
     /// # Errors
-    /// The envelope was made for another cluster key, or is corrupt.
-    pub fn recovery_key(&self, cluster_key: &ClusterKey) -> Result<RecoveryKey, VaultError> {
-        let bytes = cluster_key.unwrap(RecoveryKey::CONTEXT, &self.recovery_key)?;
-        RecoveryKey::from_bytes(&bytes).ok_or(VaultError::Corrupt)
+    /// The envelope was made for another cluster key, is corrupt, or is older than that generation.
+    pub fn recovery_key(&self, cluster_key: &ClusterKey, generation: usize) -> Result<RecoveryKey, VaultError> {
+        let wrapped =
+            self.former.iter().chain([&self.recovery_key]).nth(generation).ok_or(VaultError::DecryptionFailed)?;
+        RecoveryKey::from_bytes(&cluster_key.unwrap(RecoveryKey::CONTEXT, wrapped)?).ok_or(VaultError::Corrupt)
     }
 
     /// Opens the cluster key.
@@ -176,11 +186,13 @@ mod tests {
     fn each_key_of_an_envelope_opens_the_other() {
         let key = RecoveryKey::generate().unwrap();
         let cluster_key = ClusterKey::generate().unwrap();
-        let envelope = key.envelope(&cluster_key).unwrap();
-        assert_eq!(envelope.recovery_key(&cluster_key).unwrap().id(), key.id());
+        let former = RecoveryKey::generate().unwrap();
+        let envelope = key.envelope(&cluster_key, std::slice::from_ref(&former)).unwrap();
+        assert_eq!(envelope.recovery_key(&cluster_key, 0).unwrap().id(), former.id());
+        assert_eq!(envelope.recovery_key(&cluster_key, envelope.generation()).unwrap().id(), key.id());
         assert_eq!(envelope.cluster_key(&key).unwrap().to_text(), cluster_key.to_text());
-        assert!(envelope.recovery_key(&ClusterKey::generate().unwrap()).is_err());
-        let error = envelope.cluster_key(&RecoveryKey::generate().unwrap()).unwrap_err();
+        assert!(envelope.recovery_key(&ClusterKey::generate().unwrap(), 1).is_err());
+        let error = envelope.cluster_key(&former).unwrap_err();
         assert_eq!(error, RecoveryError::OtherKey(key.id()));
     }
 }

@@ -119,7 +119,8 @@ pub use storage::backup::{
     Backups, RestorePhase, RestorePreview, RestoreRequest, RestoreStatus, RestoredVolume,
 };
 pub use storage::backup_report::{
-    BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CaptureMethod,
+    BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CaptureMethod, WalRange, WalReport,
+    WalSegment,
 };
 pub use storage::recovery::{
     ClusterBackupKind, ClusterBackupRuns, ClusterBackupStatus, ClusterSnapshot, ExportedRecoveryKey,

@@ -338,6 +338,8 @@ operations! {
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
     /// Returns the key that opens all backups of the cluster. It is audited.
     ExportRecoveryKey() -> ExportedRecoveryKey = post("recovery-key", "/v1/recovery-key", Admin, Write);
+    /// Replaces that key with the one in the request. Further backups go to new repositories.
+    RotateRecoveryKey(ExportedRecoveryKey) -> Done = post("recovery-key-rotate", "/v1/recovery-key/rotate", Admin, Write);
     /// Returns the password of a backup repository on which the node has a task. It is audited.
     GetTaskCredentials() -> TaskCredentials =
         get("task-credentials", "/v1/nodes/{node}/backup-credentials/{id}", Node, Read);

@@ -9,7 +9,7 @@ _PATRONI_DOCKERFILE = """FROM %s
 RUN apt-get update && apt-get install -y --no-install-recommends etcd-server openssl patroni python3-etcd && rm -r /var/lib/apt/lists/*
 """
 
-_RESERVED_SETTINGS = ["port", "listen_addresses", "unix_socket_directories", "data_directory", "synchronous_standby_names", "primary_conninfo"]
+_RESERVED_SETTINGS = ["port", "listen_addresses", "unix_socket_directories", "data_directory", "synchronous_standby_names", "primary_conninfo", "archive_mode", "archive_command", "archive_library"]
 
 # Patroni replaces a lower value by its own default.
 _PATRONI_MINIMA = {"max_connections": 25, "max_locks_per_transaction": 32, "max_replication_slots": 4, "max_wal_senders": 3, "max_worker_processes": 2}
@@ -20,7 +20,7 @@ host all all all scram-sha-256
 host replication all all scram-sha-256
 """
 
-def postgres(name, replicas = 1, database = "app", image = None, package = None, size = None, backup = True, settings = {}, idle = None, **options):
+def postgres(name, replicas = 1, database = "app", image = None, package = None, size = None, backup = True, settings = {}, idle = None, upgrade_from = None, **options):
     """Declares a PostgreSQL service. Returns a struct with `name`, `url`, `host`, `port`, `user`, `password` and `database`.
 
     Args:
@@ -34,6 +34,7 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         backup: True, False, or a dict with arguments of backup().
         settings: Parameters of postgresql.conf, like {"shared_buffers": "1GB"}.
         idle: A time like "15m". The server then stops when nothing that `uses` it runs, and starts again on demand.
+        upgrade_from: The image of an earlier major version. Data of that version is converted, and kept.
         **options: Arguments of service().
     """
     if replicas not in [1, 3]:
@@ -49,11 +50,16 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
     version = None if package else _official_version(image)
     if idle and replicas != 1:
         fail("postgres() with idle needs replicas = 1")
+    if upgrade_from and replicas != 1:
+        fail("postgres() with upgrade_from needs replicas = 1; once it is upgraded, remove upgrade_from and set replicas = 3 again")
     if database in ["", "postgres"] or len(database) > 50 or database.strip("abcdefghijklmnopqrstuvwxyz0123456789_"):
         fail("invalid database name %r: use up to 50 of a-z, 0-9 and '_', and another name than \"postgres\"" % database)
     password = password_of(name)
     settings = {"hba_file": "/etc/pg_hba.conf", "unix_socket_directories": "/tmp"} | settings
-    base_backup = dump(["sh", "$FILE_POSTGRES_SH", "backup"], format = "tar")
+    if backup != False:
+        archive = {"archive_mode": "always", "archive_command": "sh \"$FILE_POSTGRES_SH\" archive %p", "archive_timeout": "1min"}
+        settings = archive | settings
+    base_backup = dump(["sh", "$FILE_POSTGRES_SH", "backup"], format = "postgres")
     common = dict(
         replicas = auto(min = 0, idle = idle) if idle else replicas,
         files = [
@@ -65,7 +71,7 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         ],
         env = {"PGDATA": "$VOLUME_DATA/pgdata", "PGHOST": "/tmp", "APP_DATABASE": database},
         volumes = data_volume(size, backup, dump = base_backup),
-        store = store(replicas = [replicas], immutable = {"database": database} | ({"major version": version} if version else {})),
+        store = store(replicas = [replicas], immutable = {"database": database} | ({"major version": version} if version and not upgrade_from else {})),
         ports = {"sql": 5432},
         memory = "512MiB",
         # A "fast" shutdown, which does not wait for clients.
@@ -78,7 +84,7 @@ def postgres(name, replicas = 1, database = "app", image = None, package = None,
         if "alpine" in image:
             fail("three replicas need a Debian variant of the official image, to which Patroni is added, or an image that has Patroni")
         image = dockerfile(text = _PATRONI_DOCKERFILE % image)
-    own = _single(image, package, settings) if replicas == 1 else _replicated(name, image, package, settings, common)
+    own = _single(image, package, settings, upgrade_from, common["env"]) if replicas == 1 else _replicated(name, image, package, settings, common)
     declare(name, common | own, options)
     host = host_of(name)
 
@@ -95,12 +101,15 @@ def _official_version(image):
     major = tag.replace("-", ".").split(".")[0]
     return major if repository in ["postgres", "docker.io/postgres", "docker.io/library/postgres"] and major.isdigit() else None
 
-def _single(image, package, settings):
+def _single(image, package, settings, upgrade_from, env):
     flags = [literal("--%s=%s" % setting) for setting in settings.items()]
+    steps = []
+    if upgrade_from:
+        steps = [task("dump", program(["sh", "$FILE_POSTGRES_SH", "dump_old_version"] + flags, upgrade_from, None), env = env)]
     return dict(
-        run = _script(["single"] + flags, image, package),
+        run = _script(["single"] + flags, image, package, init_steps = steps),
         # Clients have no other replica to turn to, so checks that time out on a busy machine must not cut them off at once.
-        health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", threshold = 12, grace = "5m"),
+        health = command(["sh", "$FILE_POSTGRES_SH", "check"], interval = "5s", timeout = "5s", threshold = 12, grace = "24h" if steps else "5m"),
     )
 
 def _replicated(name, image, package, settings, common):
@@ -124,6 +133,6 @@ def _replicated(name, image, package, settings, common):
         update = rolling(max_unavailable = 1, healthy_for = "10s"),
     )
 
-def _script(arguments, image, package):
+def _script(arguments, image, package, **options):
     # A Nix closure has no /bin/sh, which initdb needs. The script creates it.
-    return program(["sh", "$FILE_POSTGRES_SH"] + arguments, image, package, shm_size = "256MiB", tmpfs = ["/bin"] if package else [])
+    return program(["sh", "$FILE_POSTGRES_SH"] + arguments, image, package, shm_size = "256MiB", tmpfs = ["/bin"] if package else [], **options)

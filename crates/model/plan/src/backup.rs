@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use icefield_spec::{Dump, Name, Revision};
+use icefield_spec::{Dump, Name, Revision, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -131,6 +131,9 @@ pub struct PlannedBackups {
     /// The tasks to run. The agent runs each once and reports it for as long as it is listed. It cancels one that disappears.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<BackupTaskId, BackupTask>,
+    /// The volumes whose WAL the node archives.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub archives: BTreeMap<VolumeId, PlannedRepository>,
     /// The repositories on this node that are in use, each with the nodes that may access it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub grants: BTreeMap<RepositoryId, BTreeMap<Name, RepositoryAccess>>,
@@ -139,7 +142,7 @@ pub struct PlannedBackups {
 impl PlannedBackups {
     /// Returns true if the node has nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.grants.is_empty()
+        self.tasks.is_empty() && self.archives.is_empty() && self.grants.is_empty()
     }
 }
 
@@ -149,21 +152,31 @@ impl PlannedBackups {
 pub enum RepositoryAccess {
     /// Reads files, and creates and deletes locks.
     Read,
-    /// Also creates the repository, and adds files. No node can replace or delete one.
+    /// Also adds WAL.
+    Archive,
+    /// Also creates the repository, and adds any files. No node can replace or delete one.
     Append,
 }
 
-/// One operation on a repository. The agent fetches its password from the servers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// A repository that a node uses. The agent fetches its password from the servers.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BackupTask {
-    /// The repository.
-    pub repository: RepositoryId,
-    /// The place where the repository is stored.
+pub struct PlannedRepository {
+    /// The repository's ID.
+    pub id: RepositoryId,
+    /// The place where it is stored.
     pub location: RepositoryLocation,
     /// True if a service in a namespace has declared the target, so that a tenant can write anything to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_tenant_target: bool,
+}
+
+/// One operation on a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupTask {
+    /// The repository.
+    pub repository: PlannedRepository,
     /// The owner of the volume that is backed up or written.
     pub owner: VolumeOwner,
     /// The key under which that volume is recorded.
@@ -173,10 +186,10 @@ pub struct BackupTask {
 }
 
 /// The place where a repository is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RepositoryLocation {
-    /// A node of the cluster. For tasks that only read, it may be the one that runs the task.
+    /// A node of the cluster. Except for a backup, it may be the one that uses the repository.
     Node {
         /// The node's name.
         node: Name,
@@ -214,7 +227,20 @@ pub enum BackupAction {
         /// The commands that load the snapshot, if it is a dump.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dump: Option<Dump>,
+        /// The point up to which archived WAL is added to the snapshot.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<RecoveryTarget>,
     },
+}
+
+/// The point at which a point-in-time recovery ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RecoveryTarget {
+    /// After the transactions that had committed at this time, in Unix milliseconds.
+    Time(Timestamp),
+    /// At the end of the archived WAL, or at its first gap.
+    Latest,
 }
 
 /// A dump command, and the replica that runs it.

@@ -33,10 +33,14 @@ impl Generation {
         self.config.units.keys().take(200).map(Revision::short).collect::<Vec<_>>().join(",")
     }
 
-    /// Removes the units that `known` names; see [`Self::known_units`].
+    /// Removes the units of replicas that `known` names; see [`Self::known_units`].
     pub fn omit_known_units(&mut self, known: &str) {
         let known: BTreeSet<&str> = known.split(',').collect();
-        self.config.units.retain(|revision, _| !known.contains(revision.short().as_str()));
+        // Only a replica tells the agent that a unit is missing. That of a standby has none.
+        for replica in self.config.replicas.values().filter(|replica| known.contains(replica.revision.short().as_str()))
+        {
+            self.config.units.remove(&replica.revision);
+        }
     }
 
     /// Restores the omitted units from `before`. Returns `None` if the result does not match the hash.

@@ -24,8 +24,8 @@ mod volume;
 mod volume_owner;
 
 pub use backup::{
-    BackupAction, BackupTask, BackupTaskId, InvalidBackupId, PlannedBackups, PlannedDump, RepositoryAccess,
-    RepositoryId, RepositoryLocation, SnapshotId, StandbyId,
+    BackupAction, BackupTask, BackupTaskId, InvalidBackupId, PlannedBackups, PlannedDump, PlannedRepository,
+    RecoveryTarget, RepositoryAccess, RepositoryId, RepositoryLocation, SnapshotId, StandbyId,
 };
 pub use change::{Change, ChangeKind};
 pub use compile::{Fleet, compile, node_config, units_of};

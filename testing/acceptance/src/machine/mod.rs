@@ -49,7 +49,7 @@ impl System {
 }
 
 /// Returns the directory into which `testing/install` installs.
-fn tools() -> PathBuf {
+pub fn tools() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools")
 }
 

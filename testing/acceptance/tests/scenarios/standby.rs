@@ -133,7 +133,7 @@ done"#;
     fn gitea_survives_a_drain_a_reboot_a_partition_and_the_loss_of_its_machine() {
         let mut forge = Forge::install();
         let [node, standby] = forge.settled();
-        forge.run(&format!("icefield node drain {node} --yes; icefield node uncordon {node}"));
+        forge.run(&format!("icefield node drain {node} --yes --wait; icefield node uncordon {node}"));
         assert_eq!(forge.settled()[0], standby);
         assert_eq!(forge.lost_writes(), [].into());
 

@@ -24,14 +24,14 @@ pub(crate) struct Writes {
 
 /// The data in one copy of a volume.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Content {
+pub(crate) struct VolumeContent {
     /// The number of writes.
     pub(crate) writes: u64,
     /// True if it comes from a failover, and has had no write since.
     pub(crate) has_failed_over: bool,
 }
 
-impl Content {
+impl VolumeContent {
     pub(crate) const fn new(writes: u64) -> Self {
         Self { writes, has_failed_over: false }
     }
@@ -51,9 +51,9 @@ impl Writes {
         (replica, key): (&ReplicaId, &Name),
         volume: VolumeId,
         node: &Name,
-        before: Content,
+        before: VolumeContent,
         now: u64,
-    ) -> Result<Content, String> {
+    ) -> Result<VolumeContent, String> {
         let times = match self.of_restored.get_mut(&volume) {
             Some(times) => times,
             None => self.of_replicas.entry((replica.clone(), key.clone())).or_default(),
@@ -70,7 +70,7 @@ impl Writes {
             return Err(format!("{replica} has {writes} of {} writes on {node}", times.len()));
         }
         times.push(now);
-        Ok(Content::new(before.writes + 1))
+        Ok(VolumeContent::new(before.writes + 1))
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
         let (replica, key) = ("store/0".parse().unwrap(), "data".parse().unwrap());
         let mut writes = Writes::default();
         let mut write = |node: &str, before, has_failed_over, now| {
-            let before = Content { writes: before, has_failed_over };
+            let before = VolumeContent { writes: before, has_failed_over };
             writes.write((&replica, &key), VolumeId::derive(&0), &Name::new(node).unwrap(), before, now).map(drop)
         };
         assert_eq!(

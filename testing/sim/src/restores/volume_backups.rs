@@ -107,7 +107,7 @@ impl BackupRun {
     }
 
     fn restore(&mut self, node: Option<Name>) -> bool {
-        let request = RestoreRequest { owner: service(), from: None, snapshot: None, node };
+        let request = RestoreRequest { owner: service(), from: None, snapshot: None, at: None, node };
         let plan = plan_restore(&self.fleet.state, request, self.fleet.time());
         plan.is_ok_and(|plan| self.step(BackupStep::Restore(Box::new(plan))))
     }

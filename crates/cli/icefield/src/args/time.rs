@@ -24,15 +24,16 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Result<TimeArgument, String> {
     let found = if let Ok(ago) = text.parse::<Millis>() {
         let ago = i64::try_from(ago.get()).map_err(|_| unknown())?;
         now.checked_sub(ago.milliseconds()).map_err(|_| unknown())?.timestamp()
+    } else if let Ok(time) = text.strip_suffix(" UTC").map_or_else(|| text.parse(), |rest| format!("{rest}Z").parse()) {
+        time
     } else if let Ok(time) = text.parse::<DateTime>() {
         local(time)?.timestamp()
-    } else if let Ok(time) = text.parse::<Time>() {
+    } else {
+        let time: Time = text.parse().map_err(|_| unknown())?;
         let today = now.date().to_datetime(time);
         // A time of day that is later than now means yesterday's.
         let last = if today > now.datetime() { today.checked_sub(1.day()).map_err(|_| unknown())? } else { today };
         local(last)?.timestamp()
-    } else {
-        text.parse::<jiff::Timestamp>().map_err(|_| unknown())?
     };
     Ok(TimeArgument(Timestamp::from_millis(u64::try_from(found.as_millisecond()).unwrap_or(0))))
 }
@@ -56,6 +57,8 @@ mod tests {
         assert_eq!(read("2026-12-22"), "22 00:00:00");
         assert_eq!(read("2026-12-22 18:30"), "22 18:30:00");
         assert_eq!(read("2026-12-24T10:00:00Z"), "24 11:00:00");
+        assert_eq!(read("2026-12-24 10:00:01.5+00"), "24 11:00:01", "as PostgreSQL prints it");
+        assert_eq!(read("2026-12-24 10:00:00 UTC"), "24 11:00:00");
         for bad in ["", "yesterday", "-2h", "25:00", "2026-13-01", "2h ago"] {
             assert!(parse_time(bad, &now).unwrap_err().contains("invalid time"), "{bad}");
         }

@@ -4,6 +4,7 @@ use icefield_api::{
 };
 use icefield_cluster::state::ago;
 use icefield_command::paint::style;
+use icefield_plan::RecoveryTarget;
 use icefield_spec::Timestamp;
 
 use super::{Table, amount, time};
@@ -84,7 +85,36 @@ fn snapshots(repository: &BackupRepository, now: Timestamp) -> String {
             snapshot.volume.to_string(),
         ]);
     }
-    format!("{heading}\n{}", table.render())
+    let mut ranges: Vec<(Timestamp, Timestamp)> = Vec::new();
+    for (from, until) in snapshots.iter().rev().filter_map(|one| one.wal.and_then(|wal| Some((wal.from, wal.until?)))) {
+        match ranges.last_mut() {
+            Some((_, end)) if from <= *end => *end = until.max(*end),
+            _ => ranges.push((from, until)),
+        }
+    }
+    // Both ends are rounded inwards, so that they can be restored as they are shown.
+    let show = |millis: u64| time(Timestamp::from_millis(millis), TIME_FORMAT);
+    let line = |(from, until): &(Timestamp, Timestamp)| {
+        format!(
+            "--at restores any time from {} to {}\n",
+            show(from.millis().saturating_add(999)),
+            show(until.millis().saturating_sub(1))
+        )
+    };
+    format!("{heading}\n{}{}", table.render(), ranges.iter().rev().map(line).collect::<String>())
+}
+
+/// Describes the data that a restore of `snapshot` to `at` gives.
+pub(crate) fn restored_data(snapshot: &BackupSnapshot, at: Option<RecoveryTarget>, now: Timestamp) -> String {
+    let base = backup_snapshot(snapshot, now);
+    let until = match (snapshot.wal, at) {
+        (Some(_), Some(RecoveryTarget::Time(time))) => Some(time),
+        (Some(wal), Some(RecoveryTarget::Latest)) => wal.until,
+        (Some(_), None) => return format!("{base}, without the WAL after it, which --at would add"),
+        (None, _) => None,
+    };
+    let wal = until.map(|until| format!(", and the WAL up to {} ({})", time(until, TIME_FORMAT), ago(now, until)));
+    base + &wal.unwrap_or_default()
 }
 
 /// Describes a snapshot with the age of its data.
@@ -108,9 +138,9 @@ pub(crate) fn backup_progress(task: &BackupTaskStatus) -> String {
 }
 
 /// Describes the data that each volume would get from a restore.
-pub(crate) fn restore_preview(preview: &RestorePreview, now: Timestamp) -> String {
+pub(crate) fn restore_preview(preview: &RestorePreview, at: Option<RecoveryTarget>, now: Timestamp) -> String {
     let restored = preview.volumes.iter().map(|RestoredVolume { owner, key, node, snapshot, .. }| {
-        let snapshot = snapshot.as_ref().map(|snapshot| backup_snapshot(snapshot, now));
+        let snapshot = snapshot.as_ref().map(|snapshot| restored_data(snapshot, at, now));
         format!("{owner} {key} on {node} gets {}\n", snapshot.as_deref().unwrap_or("a snapshot of unknown age"))
     });
     let emptied = preview.emptied.iter().map(|(owner, key)| {

@@ -42,7 +42,7 @@ mod volumes;
 pub(crate) use audit::audit_entry;
 pub(crate) use autoscale::{forecast, replay};
 pub(crate) use backups::{
-    backup_progress, backup_snapshot, backups, backups_in_detail, restore_preview, restore_progress,
+    backup_progress, backup_snapshot, backups, backups_in_detail, restore_preview, restore_progress, restored_data,
 };
 pub(crate) use bases::{base_history, bases, node_history, system_changes};
 pub(crate) use clocks::{clock_warnings, clocks, schedule};

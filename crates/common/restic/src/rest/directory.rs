@@ -109,7 +109,7 @@ impl DirectoryStore {
             if directories == ["locks"] {
                 delete_abandoned(&uploads)?;
             }
-            let reserve = if directories.contains(&"data") { METADATA_RESERVE } else { 0 };
+            let reserve = if matches!(directories[..], ["data", ..] | [super::WAL]) { METADATA_RESERVE } else { 0 };
             let stored = receive(&mut content, &uploads, &temporary, reserve).and_then(|()| {
                 let directory = directories.iter().try_fold(root, |parent, name| create_directory(&parent, name))?;
                 renameat(&uploads, &temporary, &directory, name)?;

@@ -17,6 +17,7 @@ mod store;
 mod system;
 mod tunnel;
 
+pub(crate) use request::WAL;
 pub use request::{Access, RestPath, RestRequest};
 pub use respond::{Refusal, respond};
 pub use store::{AddressFilter, Store, StoreError, TargetOptions};

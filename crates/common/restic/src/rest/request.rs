@@ -8,7 +8,15 @@ use axum::response::{IntoResponse as _, Response};
 use icefield_client::send_untrusted;
 use icefield_plan::RepositoryAccess;
 
-pub(super) const DIRECTORIES: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
+use crate::WalFile;
+
+pub(super) const DIRECTORIES: [&str; 6] = ["data", "index", "keys", "locks", "snapshots", WAL];
+
+/// The directory of [`crate::WalArchive`], which restic ignores.
+pub(crate) const WAL: &str = "wal";
+
+/// The header with the SHA-256 hash of an uploaded WAL file, in hexadecimal digits.
+pub(super) const HASH_HEADER: HeaderName = HeaderName::from_static("icefield-sha256");
 
 /// The header with a [`BackupFailure`](icefield_api::BackupFailure) as JSON. The response to `HEAD` has no body for it.
 pub(super) const FAILURE_HEADER: HeaderName = HeaderName::from_static("icefield-failure");
@@ -18,7 +26,9 @@ pub(super) const FAILURE_HEADER: HeaderName = HeaderName::from_static("icefield-
 pub enum Access {
     /// Reads files, and creates and deletes locks.
     Read,
-    /// Also creates the repository, and adds files.
+    /// Also adds WAL.
+    Archive,
+    /// Also creates the repository, and adds any files.
     Append,
     /// Also deletes files. No node gets this.
     Full,
@@ -28,6 +38,7 @@ impl From<RepositoryAccess> for Access {
     fn from(access: RepositoryAccess) -> Self {
         match access {
             RepositoryAccess::Read => Self::Read,
+            RepositoryAccess::Archive => Self::Archive,
             RepositoryAccess::Append => Self::Append,
         }
     }
@@ -49,10 +60,12 @@ pub(super) enum FileName {
     Config,
     /// A file in a directory, named by the SHA-256 hash of its content.
     Hashed(&'static str, String),
+    /// A file in [`WAL`].
+    Wal(String),
 }
 
 impl RestPath {
-    /// Parses the empty path, `config`, `DIRECTORY/` or `DIRECTORY/HASH`.
+    /// Parses the empty path, `config`, `DIRECTORY/`, `DIRECTORY/HASH` or `wal/FILE`.
     pub fn parse(path: &str) -> Option<Self> {
         let (directory, name) = match path {
             "" => return Some(Self(Resource::Root)),
@@ -62,6 +75,9 @@ impl RestPath {
         let directory = DIRECTORIES.into_iter().find(|known| *known == directory)?;
         if name.is_empty() {
             return Some(Self(Resource::Directory(directory)));
+        }
+        if directory == WAL {
+            return WalFile::parse(name).map(|_| Self(Resource::File(FileName::Wal(name.to_owned()))));
         }
         is_hex(name, 64).then(|| Self(Resource::File(FileName::Hashed(directory, name.to_owned()))))
     }
@@ -82,6 +98,7 @@ impl fmt::Display for RestPath {
             Resource::Directory(directory) => write!(f, "{directory}/"),
             Resource::File(FileName::Config) => f.write_str("config"),
             Resource::File(FileName::Hashed(directory, name)) => write!(f, "{directory}/{name}"),
+            Resource::File(FileName::Wal(name)) => write!(f, "{WAL}/{name}"),
         }
     }
 }
@@ -93,6 +110,7 @@ impl FileName {
             Self::Config => (Vec::new(), "config"),
             Self::Hashed("data", name) => (vec!["data", &name[..2]], name),
             Self::Hashed(directory, name) => (vec![directory], name),
+            Self::Wal(name) => (vec![WAL], name),
         }
     }
 
@@ -134,6 +152,7 @@ impl RestRequest {
             Method::GET | Method::HEAD => Access::Read,
             // The next task must be able to remove the expired lock of a dead machine.
             _ if self.path.name_in("locks").is_some() => Access::Read,
+            Method::POST if matches!(self.path.0, Resource::File(FileName::Wal(_))) => Access::Archive,
             Method::POST => Access::Append,
             _ => Access::Full,
         }
@@ -160,7 +179,7 @@ pub(super) fn relay(response: reqwest::Response) -> Response {
 
 /// Returns the headers that pass between machines. A hostile target must not be able to redirect restic.
 fn passed_headers(headers: &HeaderMap) -> HeaderMap {
-    let passed = [CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE, FAILURE_HEADER];
+    let passed = [CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE, FAILURE_HEADER, HASH_HEADER];
     passed.into_iter().filter_map(|name| headers.get(&name).cloned().map(|value| (name, value))).collect()
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - A file is stored only if its name is the hash of its content, and only as a whole. So an upload can replace a file only with itself.
 //! - `config` has no such name, and restic tries only 20 keys. So both are accepted only while the repository has no `config`.
+//! - A WAL file is accepted only while the repository has none of its name.
 //! - Deleting anything but a lock needs [`Access::Full`].
 
 use std::io;
@@ -19,7 +20,7 @@ use ring::digest::{Context, SHA256, digest};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::request::{FileName, Resource};
+use super::request::{FileName, HASH_HEADER, Resource, is_hex};
 use super::store::{Listing, Upload, isolated};
 use super::{Access, RestRequest, Store, StoreError};
 
@@ -62,7 +63,7 @@ pub async fn respond(store: Arc<Store>, access: Access, request: RestRequest) ->
     let action = format!("{} /{}", request.method, request.path);
     let result = match access {
         _ if request.needed_access() <= access => isolated(execute(store, request)).await,
-        Access::Read => Err(refuse("the task may only read the repository")),
+        Access::Read | Access::Archive => Err(refuse("the task may only read the repository")),
         Access::Append | Access::Full => Err(refuse("backups are append-only")),
     };
     match result {
@@ -81,12 +82,24 @@ async fn execute(store: Arc<Store>, request: RestRequest) -> Result<Response, Fa
         (Method::POST, Resource::Root) => store.create().await?,
         (Method::POST, Resource::File(file)) => match &file {
             FileName::Hashed("data" | "index", hash) => write_large(&store, &file, hash, &headers, body).await?,
+            FileName::Wal(_) => match store.size(&file).await {
+                // Each replica of a database sends the same file.
+                Ok(_) => return Ok(StatusCode::CONFLICT.into_response()),
+                Err(StoreError::NotFound) => {
+                    let hash =
+                        headers.get(HASH_HEADER).and_then(|hash| hash.to_str().ok()).filter(|hash| is_hex(hash, 64));
+                    write_large(&store, &file, hash.ok_or_else(wrong_hash)?, &headers, body).await?;
+                }
+                Err(error) => return Err(error.into()),
+            },
             _ => write_small(&store, &file, body).await?,
         },
-        (Method::DELETE, Resource::File(file @ FileName::Hashed(..))) => match store.delete(&file).await {
-            Err(StoreError::NotFound) => {}
-            deleted => deleted?,
-        },
+        (Method::DELETE, Resource::File(file @ (FileName::Hashed(..) | FileName::Wal(_)))) => {
+            match store.delete(&file).await {
+                Err(StoreError::NotFound) => {}
+                deleted => deleted?,
+            }
+        }
         _ => return Ok(StatusCode::METHOD_NOT_ALLOWED.into_response()),
     }
     Ok(StatusCode::OK.into_response())

@@ -260,9 +260,9 @@ impl Listing {
         (Self { pages, pending: Mutex::new(("[".into(), ' ')) }, receiver)
     }
 
-    /// Adds a file, unless restic cannot have written it.
+    /// Adds a file, unless no client can have written it.
     pub(super) async fn add(&self, name: &str, size: u64) {
-        if !is_hex(name, 64) {
+        if !is_hex(name, 64) && crate::WalFile::parse(name).is_none() {
             return;
         }
         let (text, separator) = &mut *self.pending.lock().await;

@@ -8,7 +8,7 @@ use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use axum::http::{HeaderMap, Method, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
@@ -17,17 +17,22 @@ use icefield_api::{BackupCause, BackupFailure};
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient};
 use icefield_pki::LocalToken;
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::request::{FAILURE_HEADER, FileName, Resource};
+use super::request::{FAILURE_HEADER, FileName, HASH_HEADER, Resource};
 use super::respond::MAX_SMALL_FILE;
 use super::{Access, RestPath, RestRequest};
 use crate::Location;
 
 /// The time for which the tunnel retries a request of its own. It covers a change of the server, and a machine that learns of the task late.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for sending or receiving a WAL file.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(240);
+/// The maximum size of a WAL file, or of the list of all, in bytes.
+const MAX_RESPONSE: usize = 64 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The limits for connections. Every user of this machine can open them.
@@ -84,7 +89,7 @@ impl Tunnel {
         });
         let config = RestPath(Resource::File(FileName::Config));
         let probe = || RestRequest::new(Method::HEAD, config.clone(), &HeaderMap::new(), Body::empty());
-        forwarder.retry(probe, |failure| failure.cause == BackupCause::Interrupted).await?;
+        forwarder.retry(probe, RETRY_TIMEOUT, |failure| failure.cause == BackupCause::Interrupted).await?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let (address, listener) = listener
             .and_then(|listener| Ok((listener.local_addr()?, listener)))
@@ -111,11 +116,36 @@ impl Tunnel {
         let (path, content) = held.ok_or_else(|| BackupFailure::new(BackupCause::Other, "restic wrote no snapshot"))?;
         let headers = HeaderMap::from_iter([(CONTENT_LENGTH, content.len().into())]);
         let upload = || RestRequest::new(Method::POST, path.clone(), &headers, content.clone().into());
-        let is_transient = |failure: &BackupFailure| failure.cause != BackupCause::AccessDenied;
-        if self.forwarder.retry(upload, is_transient).await? == StatusCode::NOT_FOUND {
+        if self.forwarder.retry(upload, RETRY_TIMEOUT, may_pass).await?.status() == StatusCode::NOT_FOUND {
             return Err(BackupFailure::new(BackupCause::RepositoryMissing, "it has disappeared during the backup"));
         }
         Ok(path.name_in("snapshots").unwrap_or_default().to_owned())
+    }
+
+    /// Sends a request without restic, and returns the body of the response; `None` if the file or the repository does not exist.
+    pub(crate) async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        content: Bytes,
+    ) -> Result<Option<Bytes>, BackupFailure> {
+        let path = RestPath::parse(path)
+            .ok_or_else(|| BackupFailure::new(BackupCause::Other, format!("invalid path {path}")))?;
+        let mut headers = HeaderMap::new();
+        if method == Method::POST {
+            headers.insert(CONTENT_LENGTH, content.len().into());
+            headers.extend(HEXLOWER.encode(digest(&SHA256, &content).as_ref()).parse().map(|hash| (HASH_HEADER, hash)));
+        }
+        let request = || RestRequest::new(method.clone(), path.clone(), &headers, content.clone().into());
+        let response = self.forwarder.retry(request, TRANSFER_TIMEOUT, may_pass).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let body =
+            timeout_at(Instant::now() + TRANSFER_TIMEOUT, axum::body::to_bytes(response.into_body(), MAX_RESPONSE))
+                .await;
+        let cut = || BackupFailure::new(BackupCause::Interrupted, format!("the download of {path} is incomplete"));
+        body.ok().and_then(Result::ok).map(Some).ok_or_else(cut)
     }
 
     /// Replaces a failure of restic, which has seen only an HTTP status, with the one that the other end has reported.
@@ -126,19 +156,24 @@ impl Tunnel {
     }
 }
 
+fn may_pass(failure: &BackupFailure) -> bool {
+    failure.cause != BackupCause::AccessDenied
+}
+
 impl Forwarder {
-    /// Sends a request until it succeeds or finds nothing, and returns the status.
+    /// Sends a request until it succeeds, or finds that the file is missing or has been written. It waits for at most `timeout`.
     async fn retry(
         &self,
         request: impl Fn() -> RestRequest,
+        timeout: Duration,
         is_transient: impl Fn(&BackupFailure) -> bool,
-    ) -> Result<StatusCode, BackupFailure> {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
+    ) -> Result<Response, BackupFailure> {
+        let start = Instant::now();
         let mut failure = BackupFailure::new(BackupCause::Unreachable, "no response in time");
-        while let Ok(response) = timeout_at(deadline, (self.upstream)(request())).await {
+        while let Ok(response) = timeout_at(start + timeout, (self.upstream)(request())).await {
             let status = response.status();
-            if status.is_success() || status == StatusCode::NOT_FOUND {
-                return Ok(status);
+            if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+                return Ok(response);
             }
             failure = match reported_failure(&response) {
                 Some(failure) if !is_transient(&failure) => return Err(failure),
@@ -149,7 +184,7 @@ impl Forwarder {
                     BackupFailure::new(BackupCause::Unreachable, detail)
                 }
             };
-            if Instant::now() + RETRY_DELAY >= deadline {
+            if start.elapsed() + RETRY_DELAY >= RETRY_TIMEOUT {
                 break;
             }
             sleep(RETRY_DELAY).await;

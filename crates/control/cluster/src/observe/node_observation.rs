@@ -64,6 +64,8 @@ pub(crate) struct NodeObservation {
     standbys: Vec<StandbyReport>,
     /// The reports of its backup tasks, and the time when they last changed.
     backups: Vec<BackupReport>,
+    /// The volumes whose WAL it archives.
+    pub(crate) archives: Vec<icefield_api::WalReport>,
     pub(crate) backups_changed_at: Timestamp,
     /// The log sinks with delivery failures.
     pub(crate) log_sinks: Vec<LogSinkFailure>,
@@ -139,6 +141,7 @@ impl NodeObservation {
                 .filter(|before| before.backups == heartbeat.backups)
                 .map_or(at, |before| before.backups_changed_at),
             backups: heartbeat.backups,
+            archives: heartbeat.archives,
             log_sinks: heartbeat.log_sinks,
             clock: heartbeat.clock.map(Arc::new),
             runaway_ppm: heartbeat.runaway_ppm,

@@ -73,7 +73,7 @@ pub use recovery::{Difference, differences};
 pub use schedule::PlacementInputs;
 pub use upgrade::{OlderMachines, check_upgrade};
 
-pub(crate) use backups::backup_waits_for;
+pub(crate) use backups::{backup_waits_for, wal_report};
 pub(crate) use bases::{BaseView, NodeProgress, base_views, base_waits_for};
 pub(crate) use budget::DisruptionBudget;
 pub(crate) use desired_replicas::DesiredReplicas;

@@ -77,7 +77,7 @@ pub use trust::{
     Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
     VALIDITY,
 };
-pub(crate) use volumes::backups::{ActivePolicy, BackupRecord, BackupRecords, Restore, target_node};
+pub(crate) use volumes::backups::{ActivePolicy, Archiver, BackupRecord, BackupRecords, Restore, target_node};
 pub use volumes::backups::{
     BackupStep, BackupSubject, BackupTable, BackupUpdate, RepositoryRecord, RestorePlan, RetentionTask, TaskRecord,
     VolumeToRestore,

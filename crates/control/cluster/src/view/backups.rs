@@ -6,14 +6,14 @@ use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
     BackupCause, BackupFailure, BackupKind, BackupRepository, BackupStatus, BackupTaskState, BackupTaskStatus, Backups,
     Condition, ConditionKind, CopyProgress, RestorePhase, RestorePreview, RestoreStatus, SCHEMA, VolumeFault,
-    VolumeOwner,
+    VolumeOwner, WalReport,
 };
 use icefield_plan::BackupTaskId;
 use icefield_spec::{Millis, Name, Timestamp};
 
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::backup_waits_for;
+use crate::reconcile::{backup_waits_for, wal_report};
 use crate::state::{BackupRecord, BackupSubject, Restore, RestorePlan, TaskRecord, ago, target_node};
 
 /// The time by which a backup may be late, and the time for one that is running.
@@ -237,4 +237,36 @@ pub(super) fn overdue_backups(state: &State, seen: &Observations, now: Timestamp
         Some(condition.hint(format!("see `icefield backup list {}`", subject.owner)).since(expected))
     };
     state.backups.records.iter().filter_map(|(subject, record)| overdue(subject, record)).collect()
+}
+
+/// Returns the conditions of databases that cannot be restored to the last minutes.
+pub(super) fn lagging_archives(state: &State, seen: &Observations, now: Timestamp) -> impl Iterator<Item = Condition> {
+    let lag = |(volume, archiver): (&_, &crate::state::Archiver)| {
+        let (report, node, owner) = (wal_report(seen, *volume, archiver)?, &archiver.node, &archiver.subject.owner);
+        let (_, latest) = state.backups.records.get(&archiver.subject)?.latest()?;
+        let cause = report.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
+        let (message, hint, since) = if let Some(at) = report.dropped_at.filter(|at| *at > latest.time) {
+            let hint = format!(
+                "once the target works and {node} has space, `icefield backup create {owner}` starts a new range"
+            );
+            (
+                format!(
+                    "WAL of {owner} was dropped so as not to fill the disk of {node}, and later times cannot be restored{cause}"
+                ),
+                hint,
+                at,
+            )
+        } else {
+            let since = report.waiting_since.filter(|since| now - *since > WalReport::MAX_LAG)?;
+            let hint = report
+                .failure
+                .as_ref()
+                .and_then(|failure| failure.cause.hint())
+                .unwrap_or("check the speed of the target");
+            (format!("the WAL of {owner} has been waiting on {node} since {}{cause}", since.utc()), hint.into(), since)
+        };
+        let condition = Condition::new(ConditionKind::ArchiveLagging, Ticket, format!("volume/{owner}"), message);
+        Some((owner.clone(), condition.hint(hint).since(since)))
+    };
+    state.backups.archivers.iter().filter_map(lag).collect::<std::collections::BTreeMap<_, _>>().into_values()
 }

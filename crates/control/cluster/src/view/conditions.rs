@@ -12,7 +12,7 @@ use icefield_pki::Identity;
 use icefield_placement::{Assignment, ReplicaId};
 use icefield_spec::{Millis, ServiceName, Spec, Timestamp};
 
-use super::backups::{failed_backups, overdue_backups, unavailable_backups};
+use super::backups::{failed_backups, lagging_archives, overdue_backups, unavailable_backups};
 use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::{architecture_mismatch, differences};
@@ -51,6 +51,7 @@ pub(super) fn conditions(
     all.extend(state.jobs.keys().flat_map(|job| volume_conditions(state, seen, job)));
     all.extend(super::standbys::standby_conditions(state, seen));
     all.extend(network::conditions(state));
+    all.extend(lagging_archives(state, seen, seen.last_tick()));
     all.extend(overdue_backups(state, seen, seen.last_tick()));
     all.extend(seen.findings().cloned());
     sorted(all)

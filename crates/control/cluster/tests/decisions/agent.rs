@@ -31,6 +31,8 @@ pub(crate) struct Agent {
     pub(crate) node: Node,
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<icefield_api::VolumeCopy>,
+    /// The state of its WAL archivers.
+    pub(crate) archives: Vec<icefield_api::WalReport>,
     /// The standbys that it keeps.
     pub(crate) standbys: Vec<icefield_api::StandbyReport>,
     /// True while its machine is about to shut down.
@@ -83,6 +85,7 @@ impl Agent {
             newest: None,
             node: Node::new(Durations { warm_up: 300, job: 1_000 }),
             copies: Vec::new(),
+            archives: Vec::new(),
             standbys: Vec::new(),
             departing: false,
             disk: BTreeMap::new(),
@@ -238,6 +241,7 @@ impl Agent {
             preparing: self.preparing.clone(),
             killed: self.killed.clone(),
             copies: self.copies.clone(),
+            archives: self.archives.clone(),
             standbys: self.standbys.iter().map(|report| report.clone().at(Timestamp::from_millis(now))).collect(),
             departing: self.departing,
             inventory: Some(VolumeInventory::new(self.disk.clone(), self.newest.as_ref().map(|newest| &newest.config))),

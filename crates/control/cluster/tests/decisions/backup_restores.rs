@@ -17,8 +17,8 @@ use crate::declare::{members, name, spec, store};
 use crate::volumes::{self, assert_condition, assert_refused, data_of};
 use crate::world::World;
 
-fn latest(of: &str) -> RestoreRequest {
-    RestoreRequest { owner: owner(of), from: None, snapshot: None, node: None }
+pub(crate) fn latest(of: &str) -> RestoreRequest {
+    RestoreRequest { owner: owner(of), from: None, snapshot: None, at: None, node: None }
 }
 
 fn begin(world: &mut World, request: RestoreRequest) {
@@ -36,7 +36,7 @@ fn phase(world: &World, of: &str) -> RestorePhase {
     backups(world, of).restores.remove(0).phase
 }
 
-fn restore(world: &mut World, request: RestoreRequest) -> Result<(), BackupCause> {
+pub(crate) fn restore(world: &mut World, request: RestoreRequest) -> Result<(), BackupCause> {
     let of = request.owner.to_string();
     begin(world, request);
     world.until(10_000, |world| phase(world, &of).is_finished());

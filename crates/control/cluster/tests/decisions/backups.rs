@@ -94,6 +94,19 @@ fn no_snapshot_is_deleted_by_a_requested_backup_or_in_a_damaged_repository() {
 }
 
 #[test]
+fn the_last_snapshot_of_a_former_volume_expires_when_the_policy_no_longer_reaches_it() {
+    let policy = BackupPolicy { keep: Retention { daily: 2, ..Retention::NONE }, verify: None, ..to_directory("/a") };
+    let mut world = World::settled(&one_database(2, policy));
+    let former = back_up(&mut world, "db/0").unwrap();
+    crate::backup_restores::restore(&mut world, crate::backup_restores::latest("db/0")).unwrap();
+    let is_kept = [3 * HOUR, 24 * HOUR, 24 * HOUR].map(|minutes| {
+        assert_eq!(tasks_after(&mut world, minutes), 1);
+        is_stored(&mut world, &former)
+    });
+    assert_eq!(is_kept, [true, true, false]);
+}
+
+#[test]
 fn forged_and_vanished_snapshots_expire_no_real_one() {
     let (mut world, [first, second, third]) = with_three_snapshots();
     let real = stored(&mut world).remove(0);
@@ -175,7 +188,7 @@ pub(crate) fn conditions(world: &World) -> Vec<ConditionKind> {
 }
 
 /// Skips some minutes, and returns the number of tasks that then run.
-fn tasks_after(world: &mut World, minutes: u64) -> u32 {
+pub(crate) fn tasks_after(world: &mut World, minutes: u64) -> u32 {
     let before = world.restic.finished;
     world.stall(minutes * 60_000);
     world.run(2_000);
@@ -285,7 +298,7 @@ fn only_a_target_that_a_team_has_chosen_is_marked_for_the_sandbox() {
     }
     world.run(1_000);
     let tasks = world.state.node_config(&name("n1")).unwrap().config.backups.tasks;
-    let is_marked = |of| tasks.values().find(|task| task.owner == owner(of)).unwrap().is_tenant_target;
+    let is_marked = |of| tasks.values().find(|task| task.owner == owner(of)).unwrap().repository.is_tenant_target;
     assert_eq!(["db/0", "shop/db/0"].map(is_marked), [false, true]);
 }
 

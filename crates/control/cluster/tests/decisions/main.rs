@@ -42,4 +42,5 @@ mod system;
 mod traffic;
 mod version_skew;
 mod volumes;
+mod wal;
 mod world;

@@ -25,6 +25,8 @@ pub(crate) struct Restic {
     pub(crate) is_pruning_slowly: bool,
     /// True if the retention fails.
     pub(crate) cannot_prune: bool,
+    /// The place of the next snapshot in the WAL.
+    pub(crate) wal: Option<icefield_api::WalRange>,
     /// The number of finished tasks.
     pub(crate) finished: u32,
 }
@@ -58,9 +60,9 @@ impl Restic {
             return fail(cause);
         }
         if matches!(task.action, BackupAction::Backup { initialize: true, .. }) {
-            self.repositories.entry(task.repository).or_default();
+            self.repositories.entry(task.repository.id).or_default();
         }
-        let Some(snapshots) = self.repositories.get_mut(&task.repository) else {
+        let Some(snapshots) = self.repositories.get_mut(&task.repository.id) else {
             return fail(BackupCause::RepositoryMissing);
         };
         match &task.action {
@@ -68,8 +70,17 @@ impl Restic {
                 assert!(disk.contains_key(volume));
                 let id = format!("{:08x}", self.finished).repeat(8).parse().unwrap();
                 let time = Timestamp::from_millis(now);
-                snapshots
-                    .insert(0, BackupSnapshot { id, time, volume: *volume, method: CaptureMethod::Copy, size: None });
+                snapshots.insert(
+                    0,
+                    BackupSnapshot {
+                        id,
+                        time,
+                        volume: *volume,
+                        method: CaptureMethod::Copy,
+                        size: None,
+                        wal: self.wal,
+                    },
+                );
             }
             BackupAction::Restore { snapshot, volume, .. } => {
                 assert!(snapshots.iter().any(|one| one.id == *snapshot));

@@ -74,10 +74,17 @@ fn a_fresh_standby_takes_over_from_a_node_that_is_cut_off() {
     let (mut world, home, first) = protected(3, Some(15_000));
     let data = data_of(&world, "web/0");
     assert_eq!(conditions(&world), []);
+    let whole = world.state.node_config(&first).unwrap();
+    let mut sent = whole.clone();
+    sent.omit_known_units(&whole.known_units());
+    assert!(
+        !whole.config.units.is_empty() && sent.restore_omitted_units(&whole) == Some(whole),
+        "it fetches the image"
+    );
+
     world.agents.get_mut(&home).unwrap().connected = false;
     run(&mut world, 10_000);
     assert_eq!((world.node_of("web/0"), world.healthy("web")), (Some(first.clone()), 1));
-    assert_eq!(data_of(&world, "web/0"), data);
     assert!(
         world.messages().iter().any(|message| message.contains("without the writes from 19")),
         "{:#?}",
@@ -87,6 +94,7 @@ fn a_fresh_standby_takes_over_from_a_node_that_is_cut_off() {
 
     world.agents.get_mut(&home).unwrap().connected = true;
     run(&mut world, 10_000);
+    assert_eq!(data_of(&world, "web/0"), data);
     assert_eq!(orphans(&world), [(home.clone(), OrphanReason::FailedOver)]);
     assert!(world.agents[&home].disk.contains_key(&data[0]) && conditions(&world).is_empty());
 }
@@ -105,7 +113,7 @@ fn a_stale_standby_waits_for_a_decision() {
     world.change_leader();
     run(&mut world, 10_000);
     assert_eq!(world.node_of("web/0"), Some(home));
-    assert_condition(&world, "lacks up to 22 s of writes, more than its max_loss of 15s");
+    assert_condition(&world, "lacks up to 21 s of writes, more than its max_loss of 15s");
     assert_refused(use_copy(&mut world, &keeper, false), "--allow-outdated");
     use_copy(&mut world, &keeper, true);
     run(&mut world, 10_000);

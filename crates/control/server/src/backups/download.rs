@@ -39,10 +39,24 @@ pub async fn download_backup(
     }
     let data = std::path::absolute(data)?;
     let scratch = Scratch::clear(data.join("restic.tmp"));
-    let location = Location::inherited(&format!("{}/{REPOSITORY}", target.trim_end_matches('/')));
-    let repository = Repository::new(location, key.password(REPOSITORY), &scratch.0);
+    let open = |name: &str| {
+        Repository::new(
+            Location::inherited(&format!("{}/{name}", target.trim_end_matches('/'))),
+            key.password(name),
+            &scratch.0,
+        )
+    };
+    // A key does not tell whether it is the first.
+    let mut result = download(&open(REPOSITORY), snapshot, &data).await;
+    if matches!(&result, Err(ClusterBackupError::Restic(error)) if matches!(error.kind, ResticErrorKind::WrongKey | ResticErrorKind::Missing))
+    {
+        result = match download(&open(&format!("{REPOSITORY}-{}", key.id())), snapshot, &data).await {
+            Err(ClusterBackupError::Restic(error)) if error.kind == ResticErrorKind::Missing => result,
+            other => other,
+        };
+    }
     // Unlike in a running cluster, the likely cause of these two is the command line.
-    download(&repository, snapshot, &data).await.map_err(|error| match error {
+    result.map_err(|error| match error {
         ClusterBackupError::Restic(error) if error.kind == ResticErrorKind::WrongKey => ClusterBackupError::WrongKey,
         ClusterBackupError::Restic(error) if error.kind == ResticErrorKind::Missing => {
             ClusterBackupError::NoRepository(error.detail)
@@ -71,7 +85,10 @@ pub(super) async fn download(
 /// Picks one of `snapshots`, which are oldest first.
 fn choose<'a>(snapshots: &'a [Snapshot], wanted: Option<&str>) -> Result<&'a Snapshot, ClusterBackupError> {
     let newest = snapshots.last().ok_or(ClusterBackupError::NoSnapshots)?;
-    let Some(wanted) = wanted else { return Ok(newest) };
+    let Some(wanted) = wanted else {
+        let successor = newest.tags.iter().find_map(|tag| tag.strip_prefix(super::REPLACED_BY));
+        return successor.map_or(Ok(newest), |key| Err(ClusterBackupError::ReplacedKey(key.into())));
+    };
     snapshots.iter().rfind(|snapshot| snapshot.id.starts_with(wanted)).ok_or_else(|| {
         let newest = snapshots.iter().rev().take(MAX_LISTED).map(|snapshot| format!("{:.8}", snapshot.id)).collect();
         ClusterBackupError::UnknownSnapshot { wanted: wanted.into(), newest }

@@ -12,7 +12,7 @@ use icefield_restic::{Labels, Location, Repository};
 use icefield_spec::BackupTarget;
 
 use super::download::download;
-use super::{ClusterBackupError, PACKAGES, REPOSITORY, STATE, Scratch, blocking, remove};
+use super::{ClusterBackupError, PACKAGES, REPLACED_BY, REPOSITORY, STATE, Scratch, blocking, remove};
 use crate::RestoreSecrets;
 use crate::context::{Context, credentials};
 
@@ -65,10 +65,10 @@ async fn run_due(context: &Context, state: &State, scratch: &Path) -> Option<Dis
     let policy = state.spec.as_ref()?.backup.as_ref()?;
     let target = policy.target.as_ref()?;
     let latest = state.cluster_backup.as_ref()?.status.latest.as_ref();
-    let ClusterBackupRun { kind, applies_retention, .. } = run;
+    let ClusterBackupRun { kind, applies_retention, key_generation, .. } = run;
     let mut snapshot = None;
     let outcome = async {
-        let repository = open(context, target, scratch).await?;
+        let repository = open(context, target, key_generation, scratch).await?;
         if kind == ClusterBackupKind::Verify {
             return verify(context, &repository, latest.ok_or(ClusterBackupError::NoSnapshots)?, scratch).await;
         }
@@ -77,6 +77,12 @@ async fn run_due(context: &Context, state: &State, scratch: &Path) -> Option<Dis
             repository.init().await?;
         }
         snapshot = Some(back_up(context, &repository, scratch).await?);
+        if let Some(former) = key_generation.checked_sub(1).filter(|_| latest.is_none()) {
+            let marked = mark_replaced(context, state, &open(context, target, former, scratch).await?, scratch).await;
+            marked.unwrap_or_else(
+                |error| tracing::warn!(%error, "cannot mark the repository of the former recovery key"),
+            );
+        }
         if applies_retention {
             repository.apply_retention(&policy.keep).await?;
         }
@@ -90,11 +96,35 @@ async fn run_due(context: &Context, state: &State, scratch: &Path) -> Option<Dis
     Some(DisasterRecoveryStep::Finish { run, snapshot, error: outcome.err().map(|error| error.to_string().into()) })
 }
 
-async fn open(context: &Context, target: &BackupTarget, scratch: &Path) -> Result<Repository, ClusterBackupError> {
-    let credentials = credentials(context, REPOSITORY, target, target.secret_names(), None).await;
+/// Returns the repository of a generation of the recovery key.
+async fn open(
+    context: &Context,
+    target: &BackupTarget,
+    generation: usize,
+    scratch: &Path,
+) -> Result<Repository, ClusterBackupError> {
+    let mut name = REPOSITORY.to_owned();
+    if generation > 0 {
+        let key = context.vault.recovery_key_of(&*context.group.state().await, generation);
+        name = format!("{name}-{}", key.map_err(|error| ClusterBackupError::Credentials(error.to_string()))?.id());
+    }
+    let credentials = credentials(context, (&name, generation), target, target.secret_names(), None).await;
     let credentials = credentials.map_err(|error| ClusterBackupError::Credentials(error.message().into()))?;
-    let location = Location::of(target, REPOSITORY, &credentials.secrets)?;
+    let location = Location::of(target, &name, &credentials.secrets)?;
     Ok(Repository::new(location, credentials.password, &scratch.join("restic")))
+}
+
+/// Adds an empty snapshot to the repository of a former key, so that nobody takes the one before for the cluster's last.
+async fn mark_replaced(
+    context: &Context,
+    state: &State,
+    former: &Repository,
+    scratch: &Path,
+) -> Result<(), ClusterBackupError> {
+    let tags = Vec::from_iter(state.secrets.key.iter().map(|key| format!("{REPLACED_BY}{}", key.recovery.id)));
+    tokio::fs::write(scratch.join(STATE), []).await?;
+    former.backup(scratch, &[STATE], &Labels { host: REPOSITORY.into(), time: context.clock.now(), tags }).await?;
+    Ok(())
 }
 
 async fn back_up(

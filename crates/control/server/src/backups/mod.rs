@@ -20,8 +20,10 @@ pub use self::download::{DownloadedBackup, download_backup};
 pub(crate) use self::leader::run;
 pub(crate) use self::targets::Targets;
 
-/// The ID of the repository, which is its directory in the target.
+/// The directory of the first recovery key's repository in the target. Those of later keys end in a hyphen and the key's fingerprint.
 const REPOSITORY: &str = "control-plane";
+/// The beginning of the tag of the last snapshot in a former key's repository. The fingerprint of a later key follows.
+const REPLACED_BY: &str = "replaced-by=";
 /// The file of a snapshot with the state, as `icefield cluster backup FILE` writes it.
 const STATE: &str = "state";
 /// The directory with the packages, in a snapshot and in a server's directory.
@@ -48,6 +50,11 @@ pub enum ClusterBackupError {
     /// The user's key does not open the repository.
     #[error("wrong key: these are the backups of another cluster")]
     WrongKey,
+    /// The user's key has been rotated.
+    #[error(
+        "this recovery key was replaced by the key {0}, which has newer backups; pass that, or name an old snapshot with --snapshot"
+    )]
+    ReplacedKey(String),
     /// The user's target has no repository.
     #[error("the target has no repository {REPOSITORY}; pass the target of cluster(backup = …) itself ({0})")]
     NoRepository(String),

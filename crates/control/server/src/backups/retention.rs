@@ -80,7 +80,7 @@ async fn prune(
     task: Arc<RetentionTask>,
     scratch: &Path,
 ) -> Result<Vec<SnapshotId>, BackupFailure> {
-    let key = context.vault.recovery_key(&*context.group.state().await);
+    let key = context.vault.recovery_key_of(&*context.group.state().await, task.repository.key_generation);
     let key = key.map_err(|error| BackupFailure::new(BackupCause::WrongKey, error.to_string()))?;
     let tunnel = open_tunnel(context, targets, &task).await?;
     let repository = Repository::new(tunnel.location(), key.password(&task.repository.id.to_string()), scratch);
@@ -97,6 +97,9 @@ async fn prune(
                 }
                 deleted => deleted?,
             }
+        }
+        if let Some(oldest) = task.oldest_base(|id| existing.contains(id.as_str())) {
+            icefield_restic::delete_wal_before(&tunnel, oldest).await?;
         }
         Ok(obsolete)
     };

@@ -37,10 +37,10 @@ pub(crate) async fn set_own_secret(
     outcome_to_result(context.group.propose(Command::Secret { at: context.clock.now(), step }).await?).map(drop)
 }
 
-/// Returns the password of `repository`, and the secrets of `namespace` with these `names`.
+/// Returns the password of `repository` for a generation of the recovery key, and the secrets of `namespace` with these `names`.
 pub(crate) async fn credentials(
     context: &Context,
-    repository: &str,
+    (repository, generation): (&str, usize),
     target: &BackupTarget,
     names: Vec<&SecretName>,
     namespace: Option<&Name>,
@@ -48,7 +48,7 @@ pub(crate) async fn credentials(
     key_to_seal_with(context).await?;
     let state = context.group.state().await;
     let secrets = target_secrets(context, &state, names, namespace)?;
-    let password = context.vault.recovery_key(&state).map_err(vault_error)?.password(repository);
+    let password = context.vault.recovery_key_of(&state, generation).map_err(vault_error)?.password(repository);
     let repository =
         icefield_restic::repository_url(target, repository).unwrap_or_else(|| format!("backups/{repository}"));
     Ok(RepositoryCredentials { schema: SCHEMA, repository, target: target.clone(), password, secrets })

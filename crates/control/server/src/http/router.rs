@@ -122,6 +122,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetClosurePeers, closures::peers),
         route(RegisterServerKey, secrets::server_key),
         route(ExportRecoveryKey, recovery::export_key),
+        route(RotateRecoveryKey, recovery::rotate_key),
         route(GetTaskCredentials, recovery::task_credentials),
         route(ReadBackupFile, backup_repositories::serve),
         route(AddBackupFile, backup_repositories::serve),

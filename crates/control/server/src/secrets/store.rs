@@ -53,9 +53,14 @@ impl SecretStore {
     /// # Errors
     /// This server does not have the cluster key, or there is none yet.
     pub(crate) fn recovery_key(&self, state: &State) -> Result<RecoveryKey, VaultError> {
+        self.recovery_key_of(state, state.key_generation())
+    }
+
+    /// Like [`Self::recovery_key`], for the current key or a former one.
+    pub(crate) fn recovery_key_of(&self, state: &State, generation: usize) -> Result<RecoveryKey, VaultError> {
         let (record, key) =
             state.secrets.key.as_ref().zip(self.cluster_key(state)?).ok_or(VaultError::DecryptionFailed)?;
-        record.recovery.recovery_key(&key)
+        record.recovery.recovery_key(&key, generation)
     }
 
     /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
@@ -71,7 +76,7 @@ impl SecretStore {
             return Ok(None);
         }
         let key = ClusterKey::generate()?;
-        let record = self.record(&key, &RecoveryKey::generate()?, [(self.server.clone(), self.key.public())])?;
+        let record = self.record(&key, &[RecoveryKey::generate()?], [(self.server.clone(), self.key.public())])?;
         let before = state.secrets.key.as_ref().map(|record| record.id.clone());
         Ok(Some(SecretStep::Key {
             before,
@@ -85,7 +90,7 @@ impl SecretStore {
     fn record(
         &self,
         key: &ClusterKey,
-        recovery_key: &RecoveryKey,
+        recovery_keys: &[RecoveryKey],
         servers: impl IntoIterator<Item = (String, PublicKey)>,
     ) -> Result<KeyRecord, VaultError> {
         let grant = |(server, public): (String, PublicKey)| {
@@ -93,7 +98,8 @@ impl SecretStore {
             Ok((server, Grant { public, sealed }))
         };
         let granted = servers.into_iter().map(grant).collect::<Result<_, VaultError>>()?;
-        Ok(KeyRecord { id: key.id().clone(), granted, recovery: recovery_key.envelope(key)? })
+        let (current, former) = recovery_keys.split_last().ok_or(VaultError::Corrupt)?;
+        Ok(KeyRecord { id: key.id().clone(), granted, recovery: current.envelope(key, former)? })
     }
 
     /// Returns the step that does what is `due`.
@@ -111,22 +117,32 @@ impl SecretStore {
                 let sealed = key.grant(&public)?;
                 Ok(Some(SecretStep::Grant { server, key: key.id().clone(), grant: Grant { public, sealed } }))
             }
-            KeyTask::Change => {
-                let next = ClusterKey::generate()?;
-                let members = secrets.servers.iter().filter(|(server, _)| member_names.contains(*server));
-                let members = members.map(|(server, public)| (server.clone(), public.clone()));
-                let record = self.record(&next, &self.recovery_key(state)?, members)?;
-                let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
-                for (id, record) in &secrets.records {
-                    for (number, version) in &record.versions {
-                        sealed.insert(*number, key.rewrap(&id.to_string(), &version.sealed, &next)?);
-                    }
-                }
-                let before = Some(key.id().clone());
-                let authorities = rewrap_cas(&key, state, &next)?;
-                Ok(Some(SecretStep::Key { before, last: secrets.last, record, sealed, authorities }))
+            KeyTask::Change => self.change_keys(state, member_names, None).map(Some),
+        }
+    }
+
+    /// Returns the step that replaces the cluster key, and the recovery key if there is a new one. Backups have the old cluster key,
+    /// so it must not outlast the recovery key that opens them.
+    pub(crate) fn change_keys(
+        &self,
+        state: &State,
+        member_names: &BTreeSet<String>,
+        recovery_key: Option<RecoveryKey>,
+    ) -> Result<SecretStep, VaultError> {
+        let (key, next) = (self.cluster_key(state)?.ok_or(VaultError::DecryptionFailed)?, ClusterKey::generate()?);
+        let secrets = &state.secrets;
+        let members = secrets.servers.iter().filter(|(server, _)| member_names.contains(*server));
+        let members = members.map(|(server, public)| (server.clone(), public.clone()));
+        let known = (0..=state.key_generation()).map(|generation| self.recovery_key_of(state, generation));
+        let record = self.record(&next, &known.chain(recovery_key.map(Ok)).collect::<Result<Vec<_>, _>>()?, members)?;
+        let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
+        for (id, record) in &secrets.records {
+            for (number, version) in &record.versions {
+                sealed.insert(*number, key.rewrap(&id.to_string(), &version.sealed, &next)?);
             }
         }
+        let authorities = rewrap_cas(&key, state, &next)?;
+        Ok(SecretStep::Key { before: Some(key.id().clone()), last: secrets.last, record, sealed, authorities })
     }
 }
 

@@ -121,6 +121,13 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
+    /// The volumes whose WAL the node archives.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
+    )]
+    pub archives: Vec<crate::WalReport>,
     /// The standby copies that the node keeps.
     #[serde(
         default,
@@ -216,6 +223,7 @@ impl Heartbeat {
             directory: None,
             inventory: None,
             copies: Vec::new(),
+            archives: Vec::new(),
             standbys: Vec::new(),
             backups: Vec::new(),
             log_sinks: Vec::new(),

@@ -84,6 +84,8 @@ pub enum ConditionKind {
     VolumeUnavailable,
     /// A volume takes more space than its declared size.
     VolumeSizeExceeded,
+    /// The WAL of a PostgreSQL is not archived in time, or has a gap since the last backup.
+    ArchiveLagging,
     /// The standby copy of a volume is missing, or older than its `max_loss`.
     StandbyLagging,
     /// The last backup has failed.

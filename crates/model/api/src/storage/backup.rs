@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use icefield_plan::{RepositoryId, VolumeOwner};
+use icefield_plan::{RecoveryTarget, RepositoryId, VolumeOwner};
 use icefield_spec::{Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -153,6 +153,9 @@ pub struct RestoreRequest {
     /// The ID of a snapshot, or a prefix of it; absent for the newest. Further volumes get the snapshot that is closest in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
+    /// The point in time. Each volume gets its last snapshot before it, and PostgreSQL also the WAL up to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<RecoveryTarget>,
     /// The node to restore on. By default it is the owner's node or, if that is unavailable, the scheduler's choice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,

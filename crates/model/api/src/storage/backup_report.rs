@@ -3,7 +3,7 @@
 use std::fmt;
 
 use icefield_plan::{BackupTaskId, SnapshotId, VolumeId};
-use icefield_spec::{Bytes, Timestamp};
+use icefield_spec::{Bytes, Millis, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +49,69 @@ pub struct BackupSnapshot {
     /// The size of the data, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
+    /// Its place in the archived WAL, if it is a base backup of PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal: Option<WalRange>,
+}
+
+/// The times that a base backup and the WAL after it can restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WalRange {
+    /// The last segment in the base backup.
+    pub base: WalSegment,
+    /// The time when the base backup was complete, in Unix milliseconds.
+    pub from: Timestamp,
+    /// The time of the last commit in the WAL that follows without a gap; absent if none does. Only earlier times can be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+}
+
+impl WalRange {
+    /// Returns the failure of a restore of `snapshot` to a time after this range.
+    pub fn missed(self, snapshot: &SnapshotId) -> BackupFailure {
+        let (id, end) = (snapshot.short(), self.until.unwrap_or(self.from).max(self.from).utc());
+        BackupFailure::new(BackupCause::OutOfRange, format!("the WAL after snapshot {id} ends, or has a gap, at {end}"))
+    }
+}
+
+/// A file of 16 MiB in PostgreSQL's write-ahead log. Later ones sort last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct WalSegment {
+    /// The lineage of the store. Each has a log of its own.
+    pub lineage: u64,
+    /// The position of its first byte in the log, divided by its size.
+    pub number: u64,
+    /// PostgreSQL's timeline, which increases with each failover.
+    pub timeline: u32,
+}
+
+/// An agent's report about a volume whose WAL it archives.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WalReport {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The lineage of the last file; absent until there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<u64>,
+    /// The time since which the oldest file has been waiting, in Unix milliseconds; absent if it is less than a minute ago.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_since: Option<Timestamp>,
+    /// The time when the replica last dropped a file, so as not to fill its disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_at: Option<Timestamp>,
+    /// The reason why the last upload has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<BackupFailure>,
+}
+
+impl WalReport {
+    /// The time after which WAL should be in the archive.
+    pub const MAX_LAG: Millis = Millis::new(300_000);
+
+    /// Creates the report of a volume that has had no WAL yet.
+    pub const fn new(volume: VolumeId) -> Self {
+        Self { volume, lineage: None, waiting_since: None, dropped_at: None, failure: None }
+    }
 }
 
 impl BackupSnapshot {
@@ -123,6 +186,9 @@ pub enum BackupCause {
     /// The repository lacks the snapshot.
     #[error("snapshot not found")]
     SnapshotMissing,
+    /// The archived WAL does not cover the time.
+    #[error("that time cannot be restored")]
+    OutOfRange,
     /// Another restic holds a lock.
     #[error("the repository is locked")]
     Locked,
@@ -167,6 +233,7 @@ impl BackupCause {
             Self::Damaged => "repair it with restic (`icefield backup credentials`), or declare another target",
             Self::RepositoryMissing => "mount or restore it, or declare another target to start a new one",
             Self::SnapshotMissing => "`icefield backup list OWNER` shows the snapshots",
+            Self::OutOfRange => "`icefield backup list OWNER` shows the times that can",
             Self::Locked => "wait for the other restic to exit; the lock of a dead machine expires after 30 minutes",
             Self::DiskFull => "free space on the node",
             Self::Retention => "check the leader's restic and the repository; the next scheduled backup tries again",

@@ -11,7 +11,7 @@ use crate::{Line, SecretValue};
 /// The key that opens all backups of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExportedRecoveryKey {
-    /// The schema version of the response.
+    /// The schema version.
     pub schema: u32,
     /// The text of the key's file.
     pub key: SecretValue,

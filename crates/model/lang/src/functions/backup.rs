@@ -107,7 +107,8 @@ pub(crate) static DUMP: Function = Function {
                 "format",
                 "\"stream\"",
                 "\"stream\"",
-                "\"stream\", which needs restore, or \"tar\" for an archive of the volume's files.",
+                "\"stream\", which needs restore, \"tar\" for an archive of the volume's files, or \"postgres\" for the base backups \
+                 of postgres(), whose WAL is archived too.",
             ),
         ],
         example: "volumes = {\"data\": volume(backup = backup(dump = dump([\"pg_dump\"], restore = [\"psql\", \"--set=ON_ERROR_STOP=1\"])))}",
@@ -115,11 +116,13 @@ pub(crate) static DUMP: Function = Function {
     call: |call| {
         let command = call.field("command", |arg| arg.items(|item| item.text()));
         let restore = call.field("restore", |arg| arg.items(|item| item.text()));
-        let is_tar = call.field_or("format", false, |arg| arg.choice(&[("stream", false), ("tar", true)]));
+        let formats = [("stream", None), ("tar", Some(DumpFormat::Tar)), ("postgres", Some(DumpFormat::Postgres))];
+        let archive =
+            call.field("format", |arg| arg.choice(&formats.each_ref().map(|(name, format)| (*name, format)))).cloned();
         let Some(command) = call.if_valid(command) else { return Outcome::Invalid };
-        let format = match restore {
-            Some(restore) if !is_tar => DumpFormat::Stream { restore },
-            None if is_tar => DumpFormat::Tar,
+        let format = match (restore, archive.flatten()) {
+            (Some(restore), None) => DumpFormat::Stream { restore },
+            (None, Some(format)) => format,
             _ => {
                 let report =
                     Report::new(call.location(call.step("command")), "dump() needs either restore or format = \"tar\"");

@@ -75,6 +75,8 @@ fn every_parameter_takes_what_it_says_it_takes() {
                 ("namespace", "host_processes" | "host_network" | "ports" | "privileged") => {
                     !excluded.contains(&"daemon")
                 }
+                // Neither a daemon nor a replicated store can have one.
+                ("service", "standby") => true,
                 ("bind", "read_only") | ("namespace", "isolation") => excluded.contains(&"daemon"),
                 ("bind", "backup") => !excluded.contains(&"daemon"),
                 ("base", "root" | "unmanaged") | ("gateway", "namespace") | ("pool", "join") | (_, "env_secrets") => {
@@ -88,6 +90,10 @@ fn every_parameter_takes_what_it_says_it_takes() {
             works(function.name, &format!("x = {}({})", function.name, arguments.join(", ")));
         }
     }
+    works(
+        "service",
+        r#"x = service("s", run = exec(["s"]), volumes = {"d": volume()}, standby = standby(max_loss = "1m"))"#,
+    );
     works("base", r#"x = base("std", unmanaged = True)"#);
     // A root excludes all other settings.
     works("base", r#"x = base("std", root = "debian.tar")"#);

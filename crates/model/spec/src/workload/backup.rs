@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupTarget, Name, Schedule, SecretName, ServiceName, Spec, Timestamp, Unit};
+use crate::{BackupTarget, Millis, Name, Schedule, SecretName, ServiceName, Spec, Timestamp, Unit};
 
 /// The schedule, retention and target of backups. It is not part of a unit, so changing it restarts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -85,6 +85,23 @@ impl Retention {
             .filter(|(_, count)| *count > 0)
     }
 
+    /// Returns the time that the longest rule reaches back if none of its periods lacks a snapshot.
+    pub fn span(self) -> Millis {
+        let rules = [
+            (self.hourly, 1),
+            (self.daily, 24),
+            (self.weekly, 7 * 24),
+            (self.monthly, 31 * 24),
+            (self.yearly, 366 * 24),
+        ];
+        Millis::new(
+            rules
+                .into_iter()
+                .fold(0, |hours, (count, each)| hours.max(u64::from(count) * each))
+                .saturating_mul(3_600_000),
+        )
+    }
+
     /// Returns for each snapshot whether it is kept, given their times, newest first. Periods are those of UTC, and weeks those of ISO 8601.
     pub fn select(self, times: &[Timestamp]) -> Vec<bool> {
         let mut kept: Vec<bool> = (0..times.len()).map(|index| index < self.last as usize).collect();
@@ -137,6 +154,15 @@ pub enum DumpFormat {
     },
     /// A tar archive of the volume's files.
     Tar,
+    /// The tar archive of `pg_basebackup`. The node also archives the WAL that the replica leaves in `wal/` of the volume.
+    Postgres,
+}
+
+impl Dump {
+    /// True if a restore must run a command to load it.
+    pub const fn needs_loading(&self) -> bool {
+        matches!(self.format, DumpFormat::Stream { .. })
+    }
 }
 
 impl Spec {

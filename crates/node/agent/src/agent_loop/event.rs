@@ -44,6 +44,7 @@ pub(super) enum AgentEvent {
     StandbyChanged(KeeperReport),
     /// A backup task has progressed or finished.
     BackupProgressed(BackupReport),
+    ArchiverChanged(icefield_api::WalReport),
     /// A closure fetch has succeeded or failed.
     ClosureFetched(FetchedClosure),
     /// A driver's preparation of a unit has succeeded or failed.
@@ -129,6 +130,7 @@ impl AgentLoop {
                 }
                 self.backups.record(report);
             }
+            AgentEvent::ArchiverChanged(report) => self.backups.record_archiver(report),
             AgentEvent::ClosureFetched(closure) => {
                 self.collector.state().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);

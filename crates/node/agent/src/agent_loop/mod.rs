@@ -346,7 +346,7 @@ impl AgentLoop {
             self.copies.sync(&node_config.fetches);
             self.standby_keepers.sync(node_config);
             self.standby_sources.sync(node_config);
-            self.backups.sync(&node_config.backups.tasks);
+            self.backups.sync(&node_config.backups);
             self.node_target.set_grants(&node_config.backups.grants);
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
         }

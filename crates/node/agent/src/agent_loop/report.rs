@@ -71,6 +71,7 @@ impl AgentLoop {
             demand: self.demand.clone(),
             inventory: self.inventory(),
             backups: self.backups.report(),
+            archives: self.backups.report_archivers(),
             copies: self.copies.report().into_iter().chain(self.standby_keepers.copies()).collect(),
             standbys: self.standby_keepers.reports(),
             departing: self.departing_since.is_some(),

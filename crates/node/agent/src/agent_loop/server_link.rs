@@ -371,9 +371,10 @@ impl AgentLoop {
             capturer: self.capturer.clone(),
             tool_path: self.launcher.drivers.host.tool_path.clone(),
             events: self.tasks.outbox(AgentEvent::BackupProgressed),
+            wal_events: self.tasks.outbox(AgentEvent::ArchiverChanged),
         });
         if let Some(node_config) = self.generation.node_config() {
-            self.backups.sync(&node_config.backups.tasks);
+            self.backups.sync(&node_config.backups);
         }
     }
 

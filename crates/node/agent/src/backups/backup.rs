@@ -11,7 +11,7 @@ use icefield_api::{BackupCause, BackupFailure, BackupSnapshot, CaptureMethod, Co
 use icefield_plan::{BackupAction, BackupTask, BackupTaskId, PlannedDump, VolumeId};
 use icefield_restic::Repository;
 use icefield_runtime::data::VolumeDir;
-use icefield_spec::Bytes;
+use icefield_spec::{Bytes, DumpFormat};
 use tokio::time::{Instant, timeout};
 
 use super::capture::{Capture, Capturer};
@@ -119,9 +119,16 @@ async fn store(
     volume: VolumeId,
 ) -> Result<(), BackupFailure> {
     let directory = capture.directory(volume);
+    let wal = match &run.task.action {
+        BackupAction::Backup { dump: Some(planned), .. } if planned.dump.format == DumpFormat::Postgres => {
+            let data = VolumeDir::new(&directory).data();
+            Some(blocking("find the end of the base backup", move || super::wal::range_of(&data)).await?)
+        }
+        _ => None,
+    };
     let totals = blocking("measure the captured files", move || FileTotals::measure(&directory)).await?;
     run.progress.send_replace(CopyProgress { copied: Bytes::new(0), total: Bytes::new(totals.bytes) });
-    let labels = labels(&run.task, volume, capture.method, capture.began, totals);
+    let labels = labels(&run.task, volume, capture.method, capture.began, totals, wal);
     let name = if capture.method == CaptureMethod::Dump { VolumeDir::DUMP_FILE_NAME } else { VolumeDir::DATA_DIR_NAME };
     let summary = repository.backup(&capture.directory(volume), &[name], &labels).await?;
     // restic skips files that vanish, without an error.

@@ -1,21 +1,22 @@
 //! Opens the repository of a task. The node gets its password, but never the credentials of its target.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
 use icefield_api::operations::{GetTaskCredentials, ReadBackupFile};
-use icefield_api::{BackupCause, BackupFailure, TaskCredentials, TypedOperation as _};
+use icefield_api::{BackupCause, BackupFailure, SecretValue, TypedOperation as _};
 use icefield_client::{Http, HttpOptions};
-use icefield_plan::{BackupAction, RepositoryId, RepositoryLocation};
+use icefield_plan::{BackupAction, PlannedRepository, RepositoryId, RepositoryLocation};
 use icefield_restic::rest::{Access, RestRequest, StoreError, Tunnel};
-use icefield_restic::{Repository, Sandbox};
+use icefield_restic::{Progress, Repository, Sandbox, WalArchive};
 use icefield_spec::{Bytes, Name};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::node_target::PATH_PREFIX;
-use super::tasks::TaskRun;
+use super::tasks::{BackupContext, TaskRun};
 use crate::Security;
 use crate::servers::Servers;
 
@@ -34,27 +35,41 @@ pub(super) struct RepositoryConnection {
 }
 
 impl RepositoryConnection {
-    pub(super) async fn open(run: &TaskRun) -> Result<Self, BackupFailure> {
-        let credentials = fetch_credentials(run).await?;
-        let context = &run.context;
+    /// Opens the repository of a task.
+    pub(super) async fn of(run: &TaskRun) -> Result<Self, BackupFailure> {
+        let password = fetch_password(&run.context, run.task.repository.id).await?;
+        let access = if matches!(run.task.action, BackupAction::Backup { .. }) { Access::Append } else { Access::Read };
+        let Self { repository, tunnel } =
+            Self::open(&run.context, &run.task.repository, password, access, &run.scratch()).await?;
+        let progress = run.progress.clone();
+        let report = move |restic: Progress| progress.send_modify(|progress| progress.copied = Bytes::new(restic.done));
+        Ok(Self { repository: repository.with_progress(report), tunnel })
+    }
+
+    pub(super) async fn open(
+        context: &BackupContext,
+        planned: &PlannedRepository,
+        password: SecretValue,
+        access: Access,
+        scratch: &Path,
+    ) -> Result<Self, BackupFailure> {
         let upstream = Arc::new(Upstream {
             security: context.security.clone(),
             servers: context.servers.clone(),
             node: context.node.clone(),
-            repository: run.task.repository,
-            location: run.task.location.clone(),
+            repository: planned.id,
+            location: planned.location.clone(),
             client: Mutex::default(),
         });
-        let access = if matches!(run.task.action, BackupAction::Backup { .. }) { Access::Append } else { Access::Read };
         let tunnel = Tunnel::open(access, move |request| Arc::clone(&upstream).forward(request)).await?;
         // The fleet's repositories need a sandbox too: a compromised node may have written them.
-        let sandbox = if run.task.is_tenant_target { Sandbox::Required } else { Sandbox::Preferred };
-        let progress = run.progress.clone();
-        let repository = Repository::new(tunnel.location(), credentials.password, &run.scratch().join("restic"))
-            .with_search_path(&context.tool_path)
-            .with_sandbox(sandbox)
-            .with_progress(move |restic| progress.send_modify(|progress| progress.copied = Bytes::new(restic.done)));
-        Ok(Self { repository, tunnel })
+        let sandbox = if planned.is_tenant_target { Sandbox::Required } else { Sandbox::Preferred };
+        let repository = Repository::new(tunnel.location(), password, &scratch.join("restic"));
+        Ok(Self { repository: repository.with_search_path(&context.tool_path).with_sandbox(sandbox), tunnel })
+    }
+
+    pub(super) async fn wal(&self) -> Result<WalArchive<'_>, BackupFailure> {
+        Ok(WalArchive { tunnel: &self.tunnel, key: self.repository.wal_key().await? })
     }
 }
 
@@ -116,12 +131,12 @@ impl Upstream {
     }
 }
 
-async fn fetch_credentials(run: &TaskRun) -> Result<TaskCredentials, BackupFailure> {
+pub(super) async fn fetch_password(context: &BackupContext, id: RepositoryId) -> Result<SecretValue, BackupFailure> {
     let start = Instant::now();
     loop {
-        let client = run.context.servers.connected().await;
-        match client.call(GetTaskCredentials, [&run.context.node, &run.task.repository], &()).await {
-            Ok(credentials) => return Ok(credentials),
+        let client = context.servers.connected().await;
+        match client.call(GetTaskCredentials, [&context.node, &id], &()).await {
+            Ok(credentials) => return Ok(credentials.password),
             // Only the last error is reported.
             Err(_) if start.elapsed() < CREDENTIALS_TIMEOUT => sleep(RETRY_DELAY).await,
             Err(error) => {

@@ -4,10 +4,10 @@ use std::fs::Metadata;
 use std::io;
 use std::path::Path;
 
-use icefield_api::{BackupSnapshot, CaptureMethod};
+use icefield_api::{BackupSnapshot, CaptureMethod, WalRange};
 use icefield_fs::untrusted::Handle;
 use icefield_plan::{BackupTask, VolumeId};
-use icefield_restic::{Labels, Snapshot};
+use icefield_restic::{Labels, Snapshot, WalFile};
 use icefield_spec::{Bytes, Timestamp};
 
 /// The number and the size of the regular files in a tree. Each hard link counts.
@@ -41,21 +41,23 @@ impl FileTotals {
     }
 }
 
-/// Returns the labels of a new snapshot. Its host is the volume, so a new volume's snapshots never push out those of a lost one.
+/// Returns the labels of a new snapshot. Its host is the volume.
 pub(super) fn labels(
     task: &BackupTask,
     volume: VolumeId,
     method: CaptureMethod,
     time: Timestamp,
     totals: FileTotals,
+    wal: Option<WalRange>,
 ) -> Labels {
-    let tags = vec![
+    let mut tags = vec![
         format!("owner={}", task.owner),
         format!("key={}", task.key),
         format!("method={method}"),
         format!("files={}", totals.files),
         format!("bytes={}", totals.bytes),
     ];
+    tags.extend(wal.map(|wal| format!("wal={} {}", WalFile::Segment(wal.base), wal.from.millis())));
     Labels { host: volume.to_string(), time, tags }
 }
 
@@ -68,9 +70,17 @@ pub(super) fn list(oldest_first: &[Snapshot]) -> Vec<BackupSnapshot> {
             volume: snapshot.host.parse().ok()?,
             method: serde_json::from_value(tag(snapshot, "method")?.into()).ok()?,
             size: FileTotals::of(snapshot).map(|totals| Bytes::new(totals.bytes)),
+            wal: wal_range(snapshot),
         })
     };
     oldest_first.iter().rev().filter_map(describe).take(BackupSnapshot::MAX).collect()
+}
+
+/// Returns the beginning of the range that a base backup can restore.
+pub(super) fn wal_range(snapshot: &Snapshot) -> Option<WalRange> {
+    let (file, from) = tag(snapshot, "wal")?.split_once(' ')?;
+    let WalFile::Segment(base) = WalFile::parse(file)? else { return None };
+    Some(WalRange { base, from: Timestamp::from_millis(from.parse().ok()?), until: None })
 }
 
 fn tag<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {

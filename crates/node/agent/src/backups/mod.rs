@@ -9,5 +9,6 @@ pub(crate) mod node_target;
 mod restore;
 mod sanitize;
 mod tasks;
+mod wal;
 
 pub(crate) use tasks::{BackupContext, BackupTasks};

@@ -4,26 +4,36 @@ use std::fs;
 use std::path::PathBuf;
 
 use icefield_api::{BackupCause, BackupFailure, BackupSnapshot, VolumeMetadata};
-use icefield_plan::{Epoch, SnapshotId, VolumeId};
+use icefield_plan::{Epoch, RecoveryTarget, SnapshotId, VolumeId};
 use icefield_restic::Repository;
 use icefield_runtime::data::VolumeDir;
 use icefield_spec::{Bytes, Dump, DumpFormat};
 
+use super::connection::RepositoryConnection;
 use super::dump::prepare_load;
 use super::labels::{FileTotals, list};
 use super::sanitize::{SnapshotContent, sanitize};
 use super::tasks::{TaskRun, blocking, create_private_directory};
+use super::wal::Replay;
 use crate::volumes::available_space;
 
 /// Creates the volume `id` from a snapshot. It appears only when it is complete and synced.
 pub(super) async fn restore(
     run: &TaskRun,
-    repository: &Repository,
+    connection: &RepositoryConnection,
     snapshot: &SnapshotId,
     id: VolumeId,
     dump: Option<&Dump>,
+    at: Option<RecoveryTarget>,
 ) -> Result<(), BackupFailure> {
-    let (downloaded, content) = download(run, repository, snapshot).await?;
+    let replay = match at {
+        Some(target) => Some(Replay::plan(connection, snapshot, target).await?),
+        None => None,
+    };
+    let (downloaded, content) = download(run, &connection.repository, snapshot).await?;
+    if let Some(replay) = replay {
+        replay.download(run, VolumeDir::new(&downloaded).data()).await?;
+    }
     let loader = match (content, dump.map(|dump| &dump.format)) {
         (SnapshotContent::Files, _) => None,
         (SnapshotContent::Dump, Some(DumpFormat::Stream { restore })) => Some(restore.clone()),

@@ -7,8 +7,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_api::{BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CopyProgress};
-use icefield_plan::{BackupAction, BackupTask, BackupTaskId};
+use icefield_api::{
+    BackupCause, BackupFailure, BackupReport, BackupSnapshot, BackupTaskState, CopyProgress, WalReport,
+};
+use icefield_plan::{BackupAction, BackupTask, BackupTaskId, PlannedBackups, PlannedRepository, VolumeId};
 use icefield_runtime::data::DataDir;
 use icefield_spec::Name;
 use tokio::sync::watch;
@@ -21,6 +23,7 @@ use super::capture::Capturer;
 use super::connection::RepositoryConnection;
 use super::labels::list;
 use super::restore::{restore, verify};
+use super::wal;
 use crate::Security;
 use crate::outbox::Outbox;
 use crate::servers::Servers;
@@ -45,22 +48,24 @@ pub(crate) struct BackupContext {
     /// The search path for restic.
     pub(crate) tool_path: String,
     pub(crate) events: Outbox<BackupReport>,
+    pub(crate) wal_events: Outbox<WalReport>,
 }
 
-/// The node's backup tasks. Dropping it cancels them.
+/// The node's backup tasks and WAL archivers. Dropping it cancels them.
 #[derive(Default)]
 pub(crate) struct BackupTasks {
     /// `None` until the agent connects to the servers.
     context: Option<BackupContext>,
-    started: BTreeMap<BackupTaskId, StartedTask>,
+    started: BTreeMap<BackupTaskId, Started<BackupTaskState>>,
+    archivers: BTreeMap<(VolumeId, PlannedRepository), Started<WalReport>>,
 }
 
-struct StartedTask {
-    state: BackupTaskState,
+struct Started<S> {
+    state: S,
     handle: JoinHandle<()>,
 }
 
-impl Drop for StartedTask {
+impl<S> Drop for Started<S> {
     fn drop(&mut self) {
         self.handle.abort();
     }
@@ -68,12 +73,19 @@ impl Drop for StartedTask {
 
 impl BackupTasks {
     pub(crate) const fn new(context: BackupContext) -> Self {
-        Self { context: Some(context), started: BTreeMap::new() }
+        Self { context: Some(context), started: BTreeMap::new(), archivers: BTreeMap::new() }
     }
 
     /// Starts the new tasks of a node config, and cancels those that it no longer has.
-    pub(crate) fn sync(&mut self, tasks: &BTreeMap<BackupTaskId, BackupTask>) {
+    pub(crate) fn sync(&mut self, PlannedBackups { tasks, archives, .. }: &PlannedBackups) {
         let Some(context) = &self.context else { return };
+        self.archivers.retain(|(volume, repository), _| archives.get(volume) == Some(repository));
+        for (volume, repository) in archives {
+            self.archivers.entry((*volume, repository.clone())).or_insert_with(|| Started {
+                state: WalReport::new(*volume),
+                handle: tokio::spawn(wal::archive(context.clone(), *volume, repository.clone()).in_current_span()),
+            });
+        }
         self.started.retain(|id, _| tasks.contains_key(id));
         let mut new = tasks.clone();
         new.retain(|id, _| !self.started.contains_key(id));
@@ -82,7 +94,7 @@ impl BackupTasks {
             let run = TaskRun { id, task, context: context.clone(), progress: watch::Sender::default() };
             let state = BackupTaskState::Running(CopyProgress::default());
             let handle = tokio::spawn(run.run(captures.remove(&id)).in_current_span());
-            self.started.insert(id, StartedTask { state, handle });
+            self.started.insert(id, Started { state, handle });
         }
     }
 
@@ -91,6 +103,19 @@ impl BackupTasks {
         if let Some(started) = self.started.get_mut(&task) {
             started.state = state;
         }
+    }
+
+    /// Records the state of an archiver.
+    pub(crate) fn record_archiver(&mut self, report: WalReport) {
+        if let Some((_, started)) = self.archivers.iter_mut().find(|((volume, _), _)| *volume == report.volume) {
+            started.state = report;
+        }
+    }
+
+    /// Returns the state of the archivers that have something to report.
+    pub(crate) fn report_archivers(&self) -> Vec<WalReport> {
+        let all = self.archivers.values().map(|started| started.state.clone());
+        all.filter(|report| *report != WalReport::new(report.volume)).collect()
     }
 
     /// Returns the state of the tasks. Results beyond the limit follow once the leader has recorded the others.
@@ -122,7 +147,7 @@ impl TaskRun {
             never = self.publish_progress() => match never {},
         };
         if let Err(error) = &result {
-            tracing::warn!(repository = %self.task.repository, %error, "backup task failed");
+            tracing::warn!(repository = %self.task.repository.id, %error, "backup task failed");
         }
         self.publish(result.map_or_else(BackupTaskState::Failed, |snapshots| BackupTaskState::Done { snapshots }));
     }
@@ -137,7 +162,7 @@ impl TaskRun {
         let scratch = TaskDirectory { path: self.scratch(), dirs: self.context.store.dirs().clone() };
         let path = scratch.path.clone();
         blocking("create a temporary directory", move || create_private_directory(&path)).await?;
-        let connection = RepositoryConnection::open(self).await?;
+        let connection = RepositoryConnection::of(self).await?;
         tokio::select! {
             result = self.perform(&connection, capture) => result.map_err(|failure| connection.tunnel.explain(failure)),
             // A repository can hold more than it claims. A list writes nothing.
@@ -151,17 +176,22 @@ impl TaskRun {
         capture: Option<PendingCapture>,
     ) -> Result<Vec<BackupSnapshot>, BackupFailure> {
         let repository = &connection.repository;
-        match &self.task.action {
+        let mut snapshots = match &self.task.action {
             BackupAction::Backup { volume, initialize, .. } => {
                 let capture = capture.expect("`PendingCapture::for_tasks` covers every backup");
                 back_up(self, connection, capture, *volume, *initialize).await
             }
             BackupAction::Verify => verify(self, repository).await,
             BackupAction::List => Ok(list(&repository.snapshots().await?)),
-            BackupAction::Restore { snapshot, volume, dump } => {
-                restore(self, repository, snapshot, *volume, dump.as_ref()).await.map(|()| Vec::new())
+            BackupAction::Restore { snapshot, volume, dump, at } => {
+                restore(self, connection, snapshot, *volume, dump.as_ref(), *at).await.map(|()| Vec::new())
             }
+        }?;
+        // The snapshots can be restored without their WAL.
+        if let Err(error) = wal::complete_ranges(connection, &mut snapshots).await {
+            tracing::warn!(%error, "cannot read the archived WAL");
         }
+        Ok(snapshots)
     }
 
     async fn publish_progress(&self) -> std::convert::Infallible {
@@ -182,9 +212,9 @@ impl TaskRun {
 }
 
 /// Deletes a task's directory on drop. After a crash, the next agent does.
-struct TaskDirectory {
-    path: PathBuf,
-    dirs: DataDir,
+pub(super) struct TaskDirectory {
+    pub(super) path: PathBuf,
+    pub(super) dirs: DataDir,
 }
 
 impl Drop for TaskDirectory {

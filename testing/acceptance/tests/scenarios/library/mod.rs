@@ -1,6 +1,7 @@
 //! The modules of docs/library.md on installed machines, with images made of this machine's packages.
 
 mod operations;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,7 +19,6 @@ const PRELUDE: &str = r#"
 load("@icefield/postgres.star", "postgres")
 load("@icefield/s3.star", "s3_store")
 load("@icefield/valkey.star", "valkey")
-cluster("c", lease = "10s")
 node("main")
 image = archive("image.tar")
 small = {"wal_keep_size": "64MB"}
@@ -62,7 +62,12 @@ impl LibraryCluster {
 
     #[track_caller]
     fn apply(&self, declarations: &str) {
-        let mut file = format!("{PRELUDE}{declarations}\n");
+        self.apply_in("cluster('c', lease = '10s')", declarations);
+    }
+
+    #[track_caller]
+    fn apply_in(&self, cluster: &str, declarations: &str) {
+        let mut file = format!("{PRELUDE}{cluster}\n{declarations}\n");
         for name in self.nodes.keys() {
             writeln!(file, "node('{name}', labels = {{'role': 'data'}})").unwrap();
         }
@@ -153,7 +158,7 @@ pub(crate) fn build_image(parts: &[&str]) -> TestImage {
     let directory = TempDir::new().unwrap();
     let mut script = Command::new("sh");
     script.args(["-ec", include_str!("../../../library/image.sh"), "image.sh"]).args(parts).current_dir(&directory);
-    let output = script.output().unwrap();
+    let output = script.env("TOOLS", icefield_acceptance::tools()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     TestImage::busybox().layer(output.stdout)
 }

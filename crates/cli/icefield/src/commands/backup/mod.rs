@@ -100,7 +100,19 @@ async fn list(client: &Client, owner: Option<&VolumeOwner>, refresh: bool, json:
                 if refresh {
                     task::complete(client, owner, BackupKind::List).await?;
                 }
-                let own = backups_of(client, owner).await?;
+                let mut own = backups_of(client, owner).await?;
+                // The WAL has grown since the last backup.
+                if !refresh
+                    && own.volumes.iter().any(|volume| volume.latest.as_ref().is_some_and(|one| one.wal.is_some()))
+                {
+                    match task::list(client, owner).await {
+                        Ok(()) => own = backups_of(client, owner).await?,
+                        Err(error) => output::print_to_stderr(&format!(
+                            "warning: cannot read the WAL's range: {}\n",
+                            error.text()
+                        )),
+                    }
+                }
                 all.volumes.extend(own.volumes);
                 all.restores.extend(own.restores);
                 all.repositories.extend(own.repositories);

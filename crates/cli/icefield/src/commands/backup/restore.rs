@@ -1,24 +1,23 @@
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Args;
 use icefield_api::operations::{PreviewRestore, RestoreBackup};
 use icefield_api::{
-    BackupKind, CaptureMethod, ConditionKind, ReplicaState, ReplicaStatus, RestorePhase, RestorePreview,
-    RestoreRequest, RestoreStatus, RestoredVolume, ServiceStatus, Status, VolumeOwner,
+    CaptureMethod, ConditionKind, ReplicaState, ReplicaStatus, RestorePhase, RestorePreview, RestoreRequest,
+    RestoreStatus, RestoredVolume, ServiceStatus, Status, VolumeOwner,
 };
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::applied_spec;
 use icefield_command::environment::now;
+use icefield_plan::RecoveryTarget;
 use icefield_spec::{Millis, Name, ServiceName};
 
 use super::progress::{POLL_INTERVAL, ProgressText, poll};
 use super::{owners, restore_all, task, with_hint};
+use crate::args::time::TimeArgument;
 use crate::commands::volume::require_confirmation;
 use crate::{connect, output, render};
-
-/// The time to wait for a fresh list of snapshots before the preview uses the last known one.
-const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The arguments of `icefield backup restore`.
 #[derive(Debug, Args)]
@@ -27,11 +26,14 @@ pub(super) struct RestoreVolumesArgs {
     #[arg(required_unless_present = "all")]
     owner: Option<VolumeOwner>,
     /// Restore every volume that is missing on its node, or whose node was removed
-    #[arg(long, conflicts_with_all = ["owner", "snapshot", "node", "from", "no_wait"])]
+    #[arg(long, conflicts_with_all = ["owner", "snapshot", "at", "node", "from", "no_wait"])]
     all: bool,
     /// The snapshot, from `icefield backup list OWNER` [default: the newest]
     #[arg(long, value_name = "ID")]
     snapshot: Option<String>,
+    /// The point in time, like 18:30:05, "2026-12-24 18:30 UTC", 2h (ago), or `latest`. Only postgres() has the writes between snapshots
+    #[arg(long, value_name = "TIME", value_parser = recovery_target)]
+    at: Option<RecoveryTarget>,
     /// The node to restore on [default: the current one, or another if that is unavailable]
     #[arg(long)]
     node: Option<Name>,
@@ -47,6 +49,14 @@ pub(super) struct RestoreVolumesArgs {
     /// The maximum time to wait for healthy replicas after the download
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
+}
+
+fn recovery_target(text: &str) -> Result<RecoveryTarget, String> {
+    if text == "latest" {
+        Ok(RecoveryTarget::Latest)
+    } else {
+        text.parse().map(|TimeArgument(time)| RecoveryTarget::Time(time))
+    }
 }
 
 pub(super) async fn run(client: &Client, arguments: &RestoreVolumesArgs) -> Result<(), CommandError> {
@@ -65,9 +75,10 @@ pub(super) async fn run(client: &Client, arguments: &RestoreVolumesArgs) -> Resu
             owner,
             from: from.clone(),
             snapshot: arguments.snapshot.clone(),
+            at: arguments.at,
             node: arguments.node.clone(),
         };
-        output::print(&render::restore_preview(&preview(client, &mut request).await?, now()))?;
+        output::print(&render::restore_preview(&preview(client, &mut request).await?, arguments.at, now()))?;
         output::line(&format!(
             "{} will not see later writes; the replaced volumes are kept as orphans",
             request.owner
@@ -89,14 +100,13 @@ pub(super) async fn run(client: &Client, arguments: &RestoreVolumesArgs) -> Resu
     for restore in restores {
         volumes.extend(wait_for_volumes(client, restore).await?);
     }
-    wait_for_replicas(client, &volumes, arguments.timeout).await
+    wait_for_replicas(client, &volumes, arguments.at, arguments.timeout).await
 }
 
 /// Reads the repositories, and returns the effect of `request`. Pins the request to the snapshots of the preview.
 pub(super) async fn preview(client: &Client, request: &mut RestoreRequest) -> Result<RestorePreview, CommandError> {
     let source = request.from.as_ref().unwrap_or(&request.owner);
-    let listed = tokio::time::timeout(LIST_TIMEOUT, task::complete(client, source, BackupKind::List)).await;
-    let listed = listed.unwrap_or_else(|_| Err(CommandError::new("the snapshot listing timed out")));
+    let listed = task::list(client, source).await;
     let preview = client.call(PreviewRestore, [], request).await.map_err(|error| {
         let error = CommandError::from(error);
         // "No snapshots" would mislead if the target could not be read.
@@ -156,6 +166,7 @@ fn superseded(owner: &VolumeOwner) -> CommandError {
 pub(super) async fn wait_for_replicas(
     client: &Client,
     volumes: &[RestoredVolume],
+    at: Option<RecoveryTarget>,
     timeout: Millis,
 ) -> Result<(), CommandError> {
     let begin = Instant::now();
@@ -194,7 +205,7 @@ pub(super) async fn wait_for_replicas(
     }
     drop(progress);
     for RestoredVolume { owner, key, node, snapshot, .. } in volumes {
-        let source = snapshot.as_ref().map(|snapshot| format!(" from {}", render::backup_snapshot(snapshot, now())));
+        let source = snapshot.as_ref().map(|snapshot| format!(" from {}", render::restored_data(snapshot, at, now())));
         output::line(&format!("restored {owner} {key} on {node}{}", source.unwrap_or_default()))?;
     }
     Ok(())

@@ -7,13 +7,16 @@ use icefield_api::{BackupStatus, RestoreRequest, RestoredVolume, VolumeOwner};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::environment::now;
+use icefield_plan::RecoveryTarget;
 use icefield_spec::Millis;
 
 use super::restore::{preview, start, wait_for_replicas, wait_for_volumes};
 use crate::commands::volume::require_confirmation;
 use crate::{output, render};
 
-/// Restores the newest backup of each lost volume. One that fails does not hold up the others.
+const LATEST: Option<RecoveryTarget> = Some(RecoveryTarget::Latest);
+
+/// Restores the newest backup of each lost volume, with its WAL. One that fails does not hold up the others.
 ///
 /// # Errors
 /// A volume is still lost afterwards, or a replica is not healthy within `timeout`.
@@ -34,10 +37,10 @@ pub(super) async fn run(client: &Client, is_confirmed: bool, timeout: Millis) ->
         lost.into_iter().filter(|volume| volume.target.is_some()).map(|volume| volume.owner).collect();
     let mut requests = Vec::new();
     for owner in owners {
-        let mut request = RestoreRequest { owner, from: None, snapshot: None, node: None };
+        let mut request = RestoreRequest { owner, from: None, snapshot: None, at: LATEST, node: None };
         match preview(client, &mut request).await {
             Ok(preview) => {
-                output::print(&render::restore_preview(&preview, now()))?;
+                output::print(&render::restore_preview(&preview, LATEST, now()))?;
                 requests.push(request);
             }
             Err(error) => output::report(&error),
@@ -52,7 +55,7 @@ pub(super) async fn run(client: &Client, is_confirmed: bool, timeout: Millis) ->
     // Replicas may need each other to become healthy, so none is waited for until all have their data.
     let lost = lost_volumes(client).await?;
     if lost.is_empty() {
-        return wait_for_replicas(client, &restored, timeout).await;
+        return wait_for_replicas(client, &restored, LATEST, timeout).await;
     }
     let error =
         CommandError::new(format!("restored {} of {} lost volumes", restored.len(), restored.len() + lost.len()))

@@ -102,6 +102,13 @@ fn find<'a>(volumes: &'a [BackupStatus], wanted: &BackupStatus) -> Option<&'a Ba
     volumes.iter().find(|volume| volume.owner == wanted.owner && volume.key == wanted.key)
 }
 
+/// Reads the snapshots of `owner` from their target. Gives up after a minute, so that the last known ones can be used.
+pub(super) async fn list(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError> {
+    let listed =
+        tokio::time::timeout(std::time::Duration::from_mins(1), complete(client, owner, BackupKind::List)).await;
+    listed.unwrap_or_else(|_| Err(CommandError::new("the snapshot listing timed out"))).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -44,6 +44,7 @@ fn is_stateless(state: &State, node: &Name, report: &Heartbeat) -> bool {
         && report.copies.is_empty()
         && report.standbys.is_empty()
         && report.backups.is_empty()
+        && report.archives.is_empty()
         && !state.has_singletons(node.as_str())
         && (state.volumes.is_empty() || !state.placed.on_node(node.as_str()).any(has_volumes))
 }

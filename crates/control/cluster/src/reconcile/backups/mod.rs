@@ -1,6 +1,6 @@
 //! Starts backup tasks when they are due, records their results, and drives restores.
 //!
-//! At rest, a pass compares two pointers and a time. `agenda` has the due times, `tasks` and `targets` choose the nodes, `slots` limits
+//! At rest, a pass compares two pointers and a time, and looks at each PostgreSQL (`wal`). `agenda` has the due times, `tasks` and `targets` choose the nodes, `slots` limits
 //! the concurrency, and `restore_plan` turns a user's request into volumes and nodes.
 
 mod agenda;
@@ -9,6 +9,7 @@ mod restores;
 mod slots;
 mod targets;
 mod tasks;
+mod wal;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,7 @@ pub use self::restore_plan::plan_restore;
 use self::slots::Slots;
 pub(crate) use self::tasks::backup_waits_for;
 use self::tasks::{Obstacle, plan_task};
+pub(crate) use self::wal::wal_report;
 use crate::observe::Observations;
 use crate::state::{BackupStep, BackupSubject, BackupUpdate, TaskRecord, target_node};
 use crate::{Command, State};
@@ -50,7 +52,7 @@ pub(super) fn due(pass: &mut Pass<'_>) -> Option<Command> {
         updates = starts(state, seen, agenda, now);
     }
     if updates.is_empty() {
-        return None;
+        return wal::repair(state, seen, now).map(|step| Command::Backup { at: now, step });
     }
     Some(Command::Backup { at: now, step: BackupStep::Advance { seen: state.version, updates } })
 }

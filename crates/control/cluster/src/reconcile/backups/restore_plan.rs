@@ -25,6 +25,9 @@ pub fn plan_restore(state: &State, request: RestoreRequest, now: Timestamp) -> R
     if !request.snapshot.as_deref().is_none_or(is_prefix) {
         return Err(ErrorBody::new(ErrorCode::Invalid, "invalid snapshot ID: expected up to 64 hexadecimal digits"));
     }
+    if matches!(request.at, Some(icefield_plan::RecoveryTarget::Time(time)) if time > now) {
+        return Err(ErrorBody::new(ErrorCode::Invalid, format!("that time is in the future: it is {} now", now.utc())));
+    }
     // Other restores will need capacity, too.
     let mut future = state.clone();
     for restore in state.backups.restores.values() {

@@ -35,7 +35,8 @@ fn next_task(state: &State, restore: &Restore, volume: &VolumeToRestore, now: Ti
     } else {
         let chosen = restore.snapshots.get(restore.unwritten.get(&volume.id)?)?;
         let snapshot = chosen.snapshot.id.clone();
-        let action = BackupAction::Restore { snapshot, volume: volume.id, dump: chosen.dump.clone() };
+        let at = chosen.snapshot.wal.and(restore.plan.request.at);
+        let action = BackupAction::Restore { snapshot, volume: volume.id, dump: chosen.dump.clone(), at };
         (record.repository(chosen.repository)?, action)
     };
     Some(TaskRecord {

@@ -25,7 +25,7 @@ pub(super) fn repository(
     source: &Name,
     new_id: RepositoryId,
 ) -> Result<RepositoryRecord, BackupFailure> {
-    let mut known = record.own_repositories().rev();
+    let mut known = record.own_repositories().rev().filter(|one| one.key_generation == state.key_generation());
     let BackupTarget::Node { node: declared } = &active.target else {
         let new = || RepositoryRecord::new(new_id, active.target.clone(), active.secrets_namespace.clone());
         return Ok(known.find(|repository| repository.is_in(active)).cloned().unwrap_or_else(new));

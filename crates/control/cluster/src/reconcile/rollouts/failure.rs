@@ -15,6 +15,9 @@ const MAX_LONE_CRASHES: u32 = 5;
 /// The divisor of the step deadline that gives the crash loop grace period.
 const CRASH_GRACE_DIVISOR: u64 = 4;
 
+/// The longest such period. A deadline of hours is meant for a slow start, not for one that crashes.
+const MAX_CRASH_GRACE: Millis = Millis::new(120_000);
+
 /// The longest time for downloading and unpacking a revision that does not count towards the step deadline.
 const MAX_PREPARATION: Millis = Millis::new(30 * 60_000);
 
@@ -247,7 +250,7 @@ impl RolloutView<'_> {
         }
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
-        let grace = self.service.update.deadline / CRASH_GRACE_DIVISOR;
+        let grace = (self.service.update.deadline / CRASH_GRACE_DIVISOR).min(MAX_CRASH_GRACE);
         let had_its_chance = report.restarts >= MAX_CRASHES && self.time_since(self.started(replica)) >= grace
             || report.restarts >= MAX_LONE_CRASHES && !self.has_starting_neighbour(grace);
         if (!had_its_chance || self.awaited_service().is_some()) && !policy.is_exhausted(report.restarts) {

@@ -57,12 +57,19 @@ impl State {
         let moves = self.moves.clone();
         let standbys = self.standbys.clone();
         let backups = self.backups.clone();
+        let was_provisional = self.is_provisional();
         // The command's events and node configs already need the owners of its namespaces.
         let owners = self.owners.clone();
         self.record_claims(claims);
         let applied = self.execute_as(version, command, author.as_ref());
         if !matches!(applied, Applied::Done(_)) {
             self.owners = owners;
+        }
+        if !volumes.ptr_eq(&self.volumes)
+            || !backups.records.ptr_eq(&self.backups.records)
+            || was_provisional != self.is_provisional()
+        {
+            self.update_archivers();
         }
         let mut changed_nodes = self.nodes_with_changed_volumes(&volumes, &moves, &standbys);
         changed_nodes.extend(self.nodes_with_changed_backups(&backups));

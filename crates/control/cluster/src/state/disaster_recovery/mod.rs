@@ -36,6 +36,9 @@ pub struct ClusterBackupRun {
     pub kind: ClusterBackupKind,
     /// True if retention follows the backup. It does not after a mere change, which may be the mistake that the previous snapshot undoes.
     pub applies_retention: bool,
+    /// The generation of the recovery key, which names the repository.
+    #[serde(default)]
+    pub key_generation: usize,
     target: String,
     /// The number of requests before it began.
     requested: u64,
@@ -83,7 +86,9 @@ impl State {
                 record.runs_mut(kind).requested += 1;
             }
             DisasterRecoveryStep::Finish { run, snapshot, error } => {
-                let record = self.cluster_backup.as_mut().filter(|record| record.status.target == run.target);
+                let is_current = run.key_generation == self.key_generation();
+                let record =
+                    self.cluster_backup.as_mut().filter(|record| is_current && record.status.target == run.target);
                 let Some(record) = record else { return Effect::Nothing };
                 if snapshot.is_some() {
                     record.status.latest = snapshot;
@@ -111,6 +116,20 @@ impl State {
             self.cluster_backup =
                 status.map(|status| ClusterBackupRecord { status, contents: None, repositories: BTreeSet::new() });
         }
+    }
+
+    /// Returns the number of rotations of the recovery key. Each key has repositories of its own: a new password would not keep out
+    /// somebody who has opened one, because restic's master key never changes.
+    pub fn key_generation(&self) -> usize {
+        self.secrets.key.as_ref().map_or(0, |key| key.recovery.generation())
+    }
+
+    /// Begins the backups for a recovery key that an admin has just supplied.
+    pub(super) fn follow_recovery_key(&mut self, at: Timestamp) {
+        self.exported_recovery_key = self.secrets.key.as_ref().map(|key| key.recovery.id.clone());
+        self.cluster_backup = None;
+        self.follow_cluster_backup_target(at);
+        self.reschedule_all_backups(at);
     }
 
     /// Returns true if an admin has exported the cluster's recovery key.

@@ -33,6 +33,7 @@ impl State {
             ClusterBackupRun {
                 kind,
                 applies_retention,
+                key_generation: self.key_generation(),
                 target,
                 requested,
                 contents,

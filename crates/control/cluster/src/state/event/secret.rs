@@ -64,7 +64,7 @@ impl SecretEvent {
             Self::Generated { .. } => "generated".into(),
             Self::Removed { .. } => "removed".into(),
             Self::KeyCreated => "created".into(),
-            Self::KeyReplaced => "rotated: a server that held it was removed".into(),
+            Self::KeyReplaced => "rotated: the recovery key or a server that held it was replaced".into(),
             Self::Granted { .. } => "received the secrets encryption key".into(),
         }
     }

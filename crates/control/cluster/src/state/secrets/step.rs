@@ -129,9 +129,13 @@ impl State {
             }
             SecretStep::Key { before, last, record, sealed, authorities } => {
                 let authorities = self.resealed(&record, authorities)?;
+                let generation = self.key_generation();
                 let effect = self.change_key(at, before.as_ref(), last, record, sealed)?;
                 if let Some(authorities) = authorities {
                     Arc::make_mut(&mut self.trust).authorities = authorities;
+                }
+                if self.key_generation() > generation {
+                    self.follow_recovery_key(at);
                 }
                 Ok(effect)
             }

@@ -182,6 +182,11 @@ impl From<VolumeTable> for StoredTable {
 }
 
 impl VolumeTable {
+    /// True if it is `other`, unchanged since it was cloned.
+    pub(in crate::state) fn ptr_eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+
     /// Returns true if no volume is known.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

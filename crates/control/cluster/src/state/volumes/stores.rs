@@ -38,8 +38,8 @@ pub enum StoreError {
     )]
     Count { service: ServiceName, valid: String, count: u32 },
     #[error(
-        "the data of {service} has {setting} = {fixed:?}, which cannot change to {declared:?}; change it back, or declare a second \
-         service and copy the data into it"
+        "the data of {service} has {setting} = {fixed:?}, which cannot change to {declared:?}; change it back, or {}",
+        if setting == "major version" { "name the current image in upgrade_from" } else { "declare a second service and copy the data into it" }
     )]
     Immutable { service: ServiceName, setting: String, fixed: String, declared: String },
     #[error(
@@ -223,6 +223,8 @@ impl State {
                 for (setting, value) in proven.iter().flatten() {
                     copy.immutable.entry(setting.clone()).or_insert_with(|| value.clone());
                 }
+                // A revision that does not declare a setting may convert the data.
+                copy.immutable.retain(|setting, _| declared.contains_key(setting));
             }
             self.volumes.edit_member(name, index, |record| record.store = Some(copy.clone()));
         }

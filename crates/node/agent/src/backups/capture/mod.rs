@@ -103,8 +103,8 @@ impl Capturer {
         let command = ReplicaCommand::new(self.store.dirs(), &self.shim, replica, volume, &dump.command)?;
         let method = match dump.format {
             DumpFormat::Stream { .. } => CaptureMethod::Dump,
-            DumpFormat::Tar if command.is_in_vm => return Err(DumpError::TarInVm.into()),
-            DumpFormat::Tar => CaptureMethod::Tar,
+            _ if command.is_in_vm => return Err(DumpError::TarInVm.into()),
+            DumpFormat::Tar | DumpFormat::Postgres => CaptureMethod::Tar,
         };
         let progress = Arc::clone(progress);
         let captured = command.read_output(move |output| {

@@ -5,11 +5,12 @@
 //! - A repository's record outlives its volume, service and node. A new target gets a new repository, and the former ones stay readable.
 //!   `pruning` limits the records of deleted volumes.
 //! - The repository knows its snapshots. The list here is a cache, so a restore reads it again.
-//! - A node can only append to a repository, and only while it has a task on it. `retention` decides what the leader deletes.
+//! - A node can only append to a repository, and only while it has a task on it, or archives WAL (`archivers`). `retention` decides what the leader deletes.
 //! - A restore writes new volumes, and replaces the previous ones only when all are complete and their users have stopped.
 //!
 //! `policies` follows the spec, `steps` and `restores` execute commands, and `sources` decides which snapshot a volume gets.
 
+mod archivers;
 mod policies;
 mod pruning;
 mod record;
@@ -23,12 +24,14 @@ use std::sync::Arc;
 
 use icefield_api::{BackupKind, RestoreStatus, StateVersion, VolumeOwner};
 use icefield_plan::{
-    BackupAction, BackupTask, BackupTaskId, NodeConfig, RepositoryAccess, RepositoryId, RepositoryLocation, VolumeId,
+    BackupAction, BackupTask, BackupTaskId, NodeConfig, PlannedBackups, PlannedRepository, RepositoryAccess,
+    RepositoryId, RepositoryLocation, VolumeId,
 };
 use icefield_spec::{BackupTarget, Name, Retention, Timestamp};
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::archivers::Archiver;
 pub(crate) use self::record::{ActivePolicy, BackupRecord, target_node};
 pub use self::record::{BackupSubject, RepositoryRecord};
 pub(crate) use self::restores::Restore;
@@ -52,6 +55,8 @@ pub struct BackupTable {
     pub(crate) requests: OrdSet<(BackupSubject, BackupKind)>,
     /// The running tasks.
     pub(crate) tasks: OrdMap<BackupTaskId, TaskRecord>,
+    /// The volumes whose WAL is archived.
+    pub(crate) archivers: OrdMap<VolumeId, Archiver>,
     /// The restores in progress, by the owner that their request names.
     #[serde(with = "pairs")]
     pub(crate) restores: OrdMap<VolumeOwner, Restore>,
@@ -155,6 +160,7 @@ impl BackupTable {
     pub(in crate::state) fn forget_work(&mut self) {
         self.requests.clear();
         self.tasks.clear();
+        self.archivers.clear();
         self.restores.clear();
     }
 
@@ -169,15 +175,19 @@ impl BackupTable {
 }
 
 impl State {
-    /// Returns a repository if `node` has a task for it, with the task that gives it the most access.
+    /// Returns a repository if `node` has a task for it or archives WAL in it, with the task that gives it the most access.
     pub fn task_repository(
         &self,
         node: &Name,
         id: RepositoryId,
     ) -> Option<(BackupTaskId, RepositoryAccess, &RepositoryRecord)> {
         let tasks = self.backups.node_tasks().filter(|(_, task)| task.node == *node && task.repository == id);
-        let (task_id, task) = tasks.max_by_key(|(_, task)| task.access())?;
-        Some((*task_id, task.access(), self.repository_of(task)?))
+        let archivers = self.backups.archivers.iter().filter(|(_, one)| one.node == *node && one.repository == id);
+        let archiving =
+            archivers.map(|(volume, one)| (BackupTaskId::derive(volume), RepositoryAccess::Archive, &one.subject));
+        let all = tasks.map(|(id, task)| (*id, task.access(), &task.subject)).chain(archiving);
+        let (task, access, subject) = all.max_by_key(|(_, access, _)| *access)?;
+        Some((task, access, self.backups.records.get(subject)?.repository(id)?))
     }
 
     fn repository_of(&self, task: &TaskRecord) -> Option<&RepositoryRecord> {
@@ -189,42 +199,49 @@ impl State {
         self.nodes.get(node).is_some_and(|record| !record.lost && !record.removed) && self.declares(node.as_str())
     }
 
-    /// Adds a node's tasks to its config, and grants for the tasks whose repositories it stores.
+    /// Adds a node's tasks and archivers to its config, and grants for those whose repositories it stores.
     pub(super) fn fill_backups(&self, config: &mut NodeConfig) {
+        let NodeConfig { node: own, backups: PlannedBackups { tasks, archives, grants }, .. } = config;
+        let mut plan = |user: &Name, access: RepositoryAccess, id, holder: Option<&Name>, is_of_tenant: bool| {
+            if holder == Some(own) {
+                let granted = grants.entry(id).or_default().entry(user.clone()).or_insert(access);
+                *granted = access.max(*granted);
+            }
+            let on_node = |node: &Name| RepositoryLocation::Node {
+                node: node.clone(),
+                url: self.agent_url(node).map(|url| url.to_string()).unwrap_or_default(),
+            };
+            (user == own).then(|| PlannedRepository {
+                id,
+                location: holder.map_or(RepositoryLocation::External, on_node),
+                is_tenant_target: holder.is_none() && is_of_tenant,
+            })
+        };
         for (id, task) in self.backups.node_tasks() {
-            let holder = target_node(&task.target);
-            if holder == Some(&config.node) {
-                let needed = task.access();
-                let grants = config.backups.grants.entry(task.repository).or_default();
-                let access = grants.entry(task.node.clone()).or_insert(needed);
-                *access = needed.max(*access);
-            }
-            if task.node != config.node {
-                continue;
-            }
-            let location = match holder {
-                Some(node) => {
-                    let url = self.agent_url(node).map(|url| url.to_string()).unwrap_or_default();
-                    RepositoryLocation::Node { node: node.clone(), url }
-                }
-                None => RepositoryLocation::External,
-            };
-            let planned = BackupTask {
-                repository: task.repository,
-                location,
-                is_tenant_target: holder.is_none() && task.secrets_namespace.is_some(),
-                owner: task.volume.owner.clone(),
-                key: task.volume.key.clone(),
-                action: task.action.clone(),
-            };
-            config.backups.tasks.insert(*id, planned);
+            let planned = plan(
+                &task.node,
+                task.access(),
+                task.repository,
+                target_node(&task.target),
+                task.secrets_namespace.is_some(),
+            );
+            tasks.extend(planned.map(|repository| {
+                let BackupSubject { owner, key } = task.volume.clone();
+                (*id, BackupTask { repository, owner, key, action: task.action.clone() })
+            }));
+        }
+        for (volume, one) in &self.backups.archivers {
+            let planned =
+                plan(&one.node, RepositoryAccess::Archive, one.repository, one.holder.as_ref(), one.is_of_tenant);
+            archives.extend(planned.map(|repository| (*volume, repository)));
         }
     }
 
-    /// Returns the nodes whose tasks contain the URL of an agent.
+    /// Returns the nodes whose tasks or archivers contain the URL of an agent.
     pub(in crate::state) fn backup_clients(&self) -> BTreeSet<Name> {
-        let on_nodes = self.backups.tasks.values().filter(|task| target_node(&task.target).is_some());
-        on_nodes.map(|task| task.node.clone()).collect()
+        let tasks = self.backups.tasks.values().filter(|task| target_node(&task.target).is_some());
+        let archivers = self.backups.archivers.values().filter(|one| one.holder.is_some());
+        tasks.map(|task| &task.node).chain(archivers.map(|one| &one.node)).cloned().collect()
     }
 
     /// Returns the nodes whose configs may have changed since the backups were `before`.
@@ -234,6 +251,10 @@ impl State {
             for task in changed_keys(&before.tasks, &self.backups.tasks).filter_map(|id| table.tasks.get(id)) {
                 nodes.insert(task.node.clone());
                 nodes.extend(target_node(&task.target).cloned());
+            }
+            for one in changed_keys(&before.archivers, &self.backups.archivers).filter_map(|id| table.archivers.get(id))
+            {
+                nodes.extend(one.holder.iter().chain([&one.node]).cloned());
             }
             let restores =
                 changed_keys(&before.restores, &self.backups.restores).filter_map(|key| table.restores.get(key));

@@ -106,6 +106,11 @@ impl State {
         self.reschedule_backups(&subjects, at, Millis::new(0));
     }
 
+    /// Schedules a backup of each volume, so that it gets a repository of the new recovery key.
+    pub(in crate::state) fn reschedule_all_backups(&mut self, at: Timestamp) {
+        self.reschedule_backups(&Vec::from_iter(self.backups.records.keys().cloned()), at, Millis::new(0));
+    }
+
     fn reschedule_backups(&mut self, subjects: &[BackupSubject], at: Timestamp, delay: Millis) {
         for subject in subjects {
             let Some(record) = self.backups.record_mut(subject) else { continue };

@@ -82,6 +82,9 @@ pub struct RepositoryRecord {
     pub target: BackupTarget,
     /// The namespace of the target's secrets; `None` for the fleet's.
     pub secrets_namespace: Option<Name>,
+    /// The generation of the recovery key that its password derives from.
+    #[serde(default)]
+    pub key_generation: usize,
     /// True if the repository is known to have existed. It is then never created again.
     pub initialized: bool,
     /// True if a task has found it missing, and none has read it since.
@@ -105,6 +108,7 @@ impl RepositoryRecord {
             id,
             target,
             secrets_namespace,
+            key_generation: 0,
             initialized: false,
             missing: false,
             damaged: false,

@@ -3,7 +3,7 @@
 //! A node can append any number of snapshots with any times, and so could make the real ones look old. Therefore only *confirmed* snapshots
 //! count, and only they are deleted: one for each backup that the cluster has started, with the time of that start.
 
-use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupSnapshot};
+use icefield_api::{BackupCause, BackupFailure, BackupKind, BackupSnapshot, WalSegment};
 use icefield_plan::{BackupAction, BackupTaskId, SnapshotId};
 use icefield_spec::{Retention, Timestamp};
 
@@ -28,14 +28,26 @@ impl RetentionTask {
         let (present, gone): (Vec<_>, Vec<_>) = self.repository.confirmed.iter().partition(|one| exists(&one.id));
         expired(&present, self.keep).into_iter().chain(gone).map(|snapshot| snapshot.id.clone()).collect()
     }
+
+    /// Returns the end of the oldest base backup whose WAL stays. That is as long as snapshots are kept at least daily.
+    pub fn oldest_base(&self, exists: impl Fn(&SnapshotId) -> bool) -> Option<WalSegment> {
+        let present = Vec::from_iter(self.repository.confirmed.iter().filter(|one| exists(&one.id)));
+        let frequent = Retention { last: self.keep.last.max(1), weekly: 0, monthly: 0, yearly: 0, ..self.keep };
+        let kept = frequent.select(&Vec::from_iter(present.iter().map(|snapshot| snapshot.time)));
+        present.iter().zip(kept).filter(|(_, is_kept)| *is_kept).filter_map(|(one, _)| Some(one.wal?.base)).min()
+    }
 }
 
-/// Returns those of `snapshots`, which are newest first, that `keep` does not select. The newest of each volume stays: one that has started
-/// empty must not push out all that its predecessor had.
+/// Returns those of `snapshots`, which are newest first, that `keep` does not select. The newest of each volume stays for as long as
+/// `keep` reaches back: one that has started empty must not push out all that its predecessor had.
 fn expired<'a>(snapshots: &[&'a BackupSnapshot], keep: Retention) -> Vec<&'a BackupSnapshot> {
     let kept = keep.select(&Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.time)));
     let has_newer = |index: usize| snapshots[..index].iter().any(|newer| newer.volume == snapshots[index].volume);
-    (0..snapshots.len()).filter(|index| !kept[*index] && has_newer(*index)).map(|index| snapshots[index]).collect()
+    let is_old = |index: usize| snapshots[0].time - snapshots[index].time > keep.span();
+    (0..snapshots.len())
+        .filter(|index| !kept[*index] && (has_newer(*index) || is_old(*index)))
+        .map(|index| snapshots[index])
+        .collect()
 }
 
 impl RepositoryRecord {

@@ -1,10 +1,13 @@
 //! Decides which volumes a restore writes, and from which snapshots.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use icefield_api::{BackupCause, BackupFailure, BackupSnapshot, CaptureMethod, RestoreRequest, VolumeOwner};
-use icefield_plan::RepositoryId;
-use icefield_spec::{BackupPolicy, Dump, DumpFormat, Name, ReplicaIndex, Timestamp};
+use icefield_api::{
+    BackupCause, BackupFailure, BackupKind, BackupSnapshot, CaptureMethod, RestoreRequest, VolumeOwner, WalReport,
+};
+use icefield_plan::{RecoveryTarget, RepositoryId};
+use icefield_spec::{BackupPolicy, Dump, Name, ReplicaIndex, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupRecord, BackupSubject, RestorePlan, VolumeToRestore, target_node};
@@ -90,7 +93,7 @@ impl State {
         keys.iter().filter_map(source).collect()
     }
 
-    /// Returns a snapshot for each volume of `plan`: the newest, or else the one that is closest in time to the named one.
+    /// Returns a snapshot for each volume of `plan`: the newest up to its point in time, or the one that is closest to the named one.
     ///
     /// # Errors
     /// One is missing, on an unavailable node, or cannot be loaded. Older data is never chosen in its place.
@@ -148,14 +151,23 @@ impl State {
         let instants = self.common_instants(plan, source);
         let snapshots = self.backups.records.get(source).into_iter().flat_map(|record| record.snapshots());
         let candidates = snapshots.filter(|(_, one)| instants.is_empty() || instants.contains(&one.time));
+        let time = plan.request.at.and_then(|at| if let RecoveryTarget::Time(time) = at { Some(time) } else { None });
         let found = match named {
             Some(named) => {
                 candidates.min_by_key(|(_, one)| (one.id != named.id, one.time.millis().abs_diff(named.time.millis())))
             }
-            None => candidates.filter(|(repository, _)| !repository.superseded).max_by_key(|(_, one)| one.time),
+            None => candidates.filter(|(repository, _)| !repository.superseded).max_by_key(|(_, one)| {
+                // If all are too new, the oldest explains that.
+                if time.is_none_or(|time| complete_at(one) <= time) {
+                    (Some(one.time), None)
+                } else {
+                    (None, Some(Reverse(one.time)))
+                }
+            }),
         };
         let (repository, snapshot) = found.ok_or_else(|| no_snapshot(format!("{source} has no snapshot")))?;
         let id = snapshot.id.short();
+        time.map_or(Ok(()), |time| self.check_range(source, snapshot, time))?;
         if let Some(node) = target_node(&repository.target).filter(|node| !self.is_available(node)) {
             let copy = self.outdated_copy_hint(owner).map(|hint| format!("; {hint}")).unwrap_or_default();
             let detail =
@@ -165,7 +177,7 @@ impl State {
         let mut dump = None;
         if snapshot.method == CaptureMethod::Dump {
             let declared = self.declared_policy(owner, key).and_then(|policy| policy.dump.as_ref());
-            dump = declared.filter(|dump| dump.format != DumpFormat::Tar).or(repository.dump.as_ref()).cloned();
+            dump = declared.filter(|dump| dump.needs_loading()).or(repository.dump.as_ref()).cloned();
             if dump.is_none() || owner.replica().is_none() {
                 let detail = format!("snapshot {id} is a dump, which only a service with `dump(restore = …)` can load");
                 return Err(BackupFailure::new(BackupCause::Other, detail));
@@ -173,6 +185,31 @@ impl State {
         }
         Ok(ChosenSnapshot { repository: repository.id, snapshot: snapshot.clone(), dump })
     }
+
+    /// Fails if `snapshot` is known not to lead to `time`. The node checks the WAL again before it downloads anything.
+    fn check_range(
+        &self,
+        source: &BackupSubject,
+        snapshot: &BackupSnapshot,
+        time: Timestamp,
+    ) -> Result<(), BackupFailure> {
+        if time < complete_at(snapshot) {
+            let detail = format!("it is before snapshot {} of {}", snapshot.id.short(), complete_at(snapshot).utc());
+            return Err(BackupFailure::new(BackupCause::OutOfRange, detail));
+        }
+        let listing = self.backups.records.get(source).and_then(|record| record.outcomes.get(&BackupKind::List));
+        let is_settled =
+            listing.is_some_and(|listing| listing.failure.is_none() && listing.at - time > WalReport::MAX_LAG);
+        snapshot
+            .wal
+            .filter(|wal| is_settled && wal.until <= Some(time))
+            .map_or(Ok(()), |wal| Err(wal.missed(&snapshot.id)))
+    }
+}
+
+/// Returns the time after which a snapshot has no writes.
+fn complete_at(snapshot: &BackupSnapshot) -> Timestamp {
+    snapshot.wal.map_or(snapshot.time, |wal| wal.from)
 }
 
 fn is_named(request: &RestoreRequest, snapshot: &BackupSnapshot) -> bool {

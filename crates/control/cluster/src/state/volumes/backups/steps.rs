@@ -7,7 +7,7 @@ use icefield_api::{
     VolumeOwner,
 };
 use icefield_plan::{BackupAction, BackupTaskId, SnapshotId};
-use icefield_spec::{DumpFormat, Timestamp};
+use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::record::MAX_LOCKED_ATTEMPTS;
@@ -182,6 +182,7 @@ impl State {
     /// Records the repository of a backup before anything is written to it, so that no snapshot is ever without a record.
     fn make_repository_current(&mut self, at: Timestamp, task: &TaskRecord) {
         let BackupAction::Backup { dump, .. } = &task.action else { return };
+        let key_generation = self.key_generation();
         let Some(record) = self.backups.record_mut(&task.subject) else { return };
         let repositories = &mut record.repositories;
         let key = || task.subject.key.clone();
@@ -190,14 +191,15 @@ impl State {
             repositories.remove(position)
         } else {
             events.push(BackupEvent::NewRepository { key: key(), id: task.repository });
-            RepositoryRecord::new(task.repository, task.target.clone(), task.secrets_namespace.clone())
+            let new = RepositoryRecord::new(task.repository, task.target.clone(), task.secrets_namespace.clone());
+            RepositoryRecord { key_generation, ..new }
         };
         while repositories.len() >= MAX_REPOSITORIES {
             let least_useful = repositories.iter().position(|former| former.snapshots.is_empty()).unwrap_or(0);
             let RepositoryRecord { id, target, .. } = repositories.remove(least_useful);
             events.push(BackupEvent::RepositoryForgotten { key: key(), id, target: target.to_string() });
         }
-        if let Some(planned) = dump.as_ref().filter(|planned| planned.dump.format != DumpFormat::Tar) {
+        if let Some(planned) = dump.as_ref().filter(|planned| planned.dump.needs_loading()) {
             current.dump = Some(planned.dump.clone());
         }
         repositories.push(current);

@@ -1,0 +1,7 @@
+cluster("shop")
+node("n1")
+service("fast", run = exec(["db"]), volumes = {"data": volume(standby = standby(max_loss = "5s"))})
+service("text", run = exec(["db"]), volumes = {"data": volume(standby = "1m")})
+service("empty", run = exec(["db"]), standby = True)
+service("everywhere", run = exec(["db"]), daemon = True, volumes = {"data": volume(standby = True)})
+job("report", run = exec(["report"]), volumes = {"data": volume(standby = True)})
