@@ -129,7 +129,7 @@ done"#;
     }
 
     #[test]
-    #[expect(clippy::print_stderr, reason = "docs/volumes.md gives this time")]
+    #[expect(clippy::print_stderr, reason = "the log shows the outage and the loss")]
     fn gitea_survives_a_drain_a_reboot_a_partition_and_the_loss_of_its_machine() {
         let mut forge = Forge::install();
         let [node, standby] = forge.settled();

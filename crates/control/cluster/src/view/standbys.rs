@@ -15,7 +15,7 @@ use crate::state::{Outage, Standby, StandbyGroup, format_duration};
 
 /// The time that a first copy may take without a condition.
 const FIRST_COPY_TIME: Millis = Millis::new(600_000);
-/// The rate at which files are compared during a pause, in bytes per millisecond; see `icefield-bench standby`.
+/// The rate at which files are compared during a pause, in bytes per millisecond. It is an estimate.
 const COMPARE_RATE: u64 = 1 << 20;
 
 /// Returns the standby of each owner that should have one.
